@@ -126,7 +126,8 @@ class Command:
     categories: frozenset[str] = frozenset()
     tips: tuple[str, ...] = ()
     run: RunHandler | None = None
-    """Executes several calls in a row at once, for the same replies in less time; None if these are not for it."""
+    """Executes several calls in a row at once, for the same replies in less time; None if these are not for it. That of a
+    tried command may execute the first few only (`shard.trial.Trial.begin_call`)."""
     level: int = FIRST
     """The feature level that it came with (`levels`)."""
     internal: bool = False
@@ -151,6 +152,8 @@ class Command:
     """Of a write: whether a call changes nothing, so that it is executed as a read and costs no entry."""
     strays: Strays | None = None
     """Whether a call may look at keys that lie in other slots than those it names."""
+    blind_argc: int = 0
+    """With so many arguments it is a blind write: it replaces its first key, whatever that holds, and answers OK."""
     subcommands: dict[bytes, Command] = field(default_factory=dict)
     kind: Kind = field(init=False)
     denies_oom: bool = field(init=False)
@@ -217,7 +220,7 @@ class Command:
         self.tried = TRIED in self.traits
         self.needs_leader = self.kind is not Kind.SESSION or FOR_LEADER in self.traits
         tells = any("access" in access.flags for access in self.accesses())
-        self.is_light = self.run is not None or ("fast" in self.flags and not tells)
+        self.is_light = (self.run is not None and not self.tried) or ("fast" in self.flags and not tells)
         self.goes_alone = self.kind is Kind.SESSION or self.blocking or self.tried or self.group == "scripting"
 
     def copy(self) -> Command:

@@ -7,6 +7,8 @@ batch asks for nothing else.
 
 from __future__ import annotations
 
+from itertools import chain
+
 MOST_BYTES = 1 << 20
 """Calls that are larger stay as they are: there is little to save, and much to copy."""
 
@@ -19,12 +21,13 @@ class Joined:
     b'*5\\r\\n$4\\r\\nMSET\\r\\n'
     """
 
-    __slots__ = ("_argc", "_head", "_name", "_others_name")
+    __slots__ = ("_argc", "_head", "_others_name", "_others_word")
 
     def __init__(self, name: bytes, others_name: bytes, argc: int) -> None:
         """Calls of `name`, in these letters and with `argc` arguments (the name included), are one of `others_name`
         with all their arguments in a row."""
         self._argc = argc
+        self._others_word = others_name
         self._others_name = b"$%d\r\n%b\r\n" % (len(others_name), others_name)
         self._head = b"*%d\r\n$%d\r\n%b\r\n" % (argc, len(name), name)
         """How a packed call begins."""
@@ -41,6 +44,14 @@ class Joined:
         if set(map(len, argvs)) != {self._argc} or packed.count(head) != len(argvs):
             return None
         return packed.replace(head, b"")
+
+    def maybe_call(self, argvs: list[list[bytes]]) -> tuple[bytes, ...] | None:
+        """The one call for several that are not packed yet; None where they cannot be joined."""
+        if len(argvs) == 1 or set(map(len, argvs)) != {self._argc}:
+            return None
+        words = [*chain.from_iterable(argvs)]
+        del words[:: self._argc]
+        return (self._others_word, *words)
 
     def begin(self, count: int) -> bytes:
         """What stands before the arguments of `count` calls."""

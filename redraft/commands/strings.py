@@ -69,7 +69,7 @@ def set_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
 @command(
     "SET", -3, "write denyoom", group="string", since="1.0.0", summary="Set a key to a string",
     keys=(1, 1, 1), access="RW access update variable_flags: it is read with `GET`", acl="string", run=set_run,
-    joined=Joined(b"SET", b"MSET", 3),
+    joined=Joined(b"SET", b"MSET", 3), blind_argc=3,
     syntax="key value condition=[NX|XX]^2.6.12 [GET]^6.2.0 expiration=[EX seconds^2.6.12|PX milliseconds^2.6.12|EXAT "
     "unix-time-seconds^6.2.0|PXAT unix-time-milliseconds^6.2.0|KEEPTTL^6.0.0]", history="7.0.0 `GET` goes with `NX`",
     events=_set_events, traits="misses",

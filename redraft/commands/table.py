@@ -201,6 +201,7 @@ def command(
     secrets: SecretFinder | None = None,
     changes_nothing: NoChange | None = None,
     strays: Strays | None = None,
+    blind_argc: int = 0,
 ) -> Callable[[Handler], Handler]:
     """Declare the decorated function as a command's handler.
 
@@ -217,7 +218,7 @@ def command(
         declared = Command(
             full, handler, arity, frozenset(flags.split()), group, since, summary, complexity, *keys, find_keys, access,
             frozenset(acl.split()), tuple(tips), run, level, internal, enabled_by, syntax, history,
-            deprecated, frozenset(traits.split()), joined, events, secrets, changes_nothing, strays,
+            deprecated, frozenset(traits.split()), joined, events, secrets, changes_nothing, strays, blind_argc,
         )  # fmt: skip
         parent, _, sub = full.partition("|")
         if sub:

@@ -54,7 +54,6 @@ class DatabaseTrial:
         database.flushing = self
         database.graveyard = trial.graveyard
         database.order.run_keys = NEVER
-        database.order.run_keys = NEVER
 
     def save(self, key: bytes) -> None:
         """Put a key's present state aside; called just before it changes."""
@@ -129,6 +128,7 @@ class KeyspaceTrial:
         "graveyard",
         "originals",
         "touches",
+        "unexecuted",
     )  # fmt: skip
 
     def __init__(self, keyspace: Keyspace) -> None:
@@ -139,6 +139,8 @@ class KeyspaceTrial:
         notes its changes. A value may have gone to another key by then."""
         self.touches = 0
         """How often a key was about to be changed."""
+        self.unexecuted: set[Place] = set()
+        """The keys of writes that the trial did not need to execute."""
         self._keyspace = keyspace
         self._was_reshaped = False
         self._databases = keyspace.databases.copy()
@@ -160,9 +162,9 @@ class KeyspaceTrial:
         """Whether a key may have been changed so far, or was at all if the trial is over. What emptied or exchanged
         databases may have changed any."""
         number, key = place
-        return (
-            self._was_reshaped or self.is_reshaped or number >= len(self._databases) or key in self._parts[number].saved
-        )
+        if self._was_reshaped or self.is_reshaped or number >= len(self._databases):
+            return True
+        return key in self._parts[number].saved or place in self.unexecuted
 
     def undo(self) -> None:
         """Put everything back."""

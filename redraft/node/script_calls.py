@@ -46,6 +46,9 @@ class Rules(Protocol):
     def foretell(self, command: Command, argv: list[bytes]) -> int:
         """How many clients will hear what a script publishes."""
 
+    def surely_has_room(self) -> bool:
+        """Whether nobody need ask `is_full` during this trial."""
+
     def is_full(self) -> bool:
         """Whether there is no room for more data."""
 
@@ -68,6 +71,9 @@ class Call:
     def __init__(self, scripts: Rules) -> None:
         self._scripts = scripts
         self._time_us = 0
+
+    def begin(self, position: int) -> None:
+        """Only scripts that may write run in series."""
 
     def call(self, argv: list[bytes]) -> Any:
         """Nothing can be called while a library of functions is loaded."""
@@ -110,15 +116,33 @@ class Call:
 
 
 class WritingCall(Call):
-    """A run of EVAL."""
+    """A run of EVAL, or a series of them."""
 
-    __slots__ = ("_flags", "_trial")
+    __slots__ = ("_argvs", "_flags", "_has_room", "_position", "_stepped", "_trial")
 
-    def __init__(self, scripts: Rules, trial: Trial, flags: frozenset[str]) -> None:
+    def __init__(self, scripts: Rules, trial: Trial, flags: frozenset[str], argvs: list[list[bytes]]) -> None:
+        """The first of the calls in `argvs` begins."""
         self._scripts = scripts  # without `super`, which would take as long as all the rest
         self._time_us = 0
         self._trial = trial
         self._flags = flags
+        self._argvs = argvs
+        self._has_room = scripts.surely_has_room()
+        self._position = self._stepped = 0
+        """Which of them runs, and of which `busy` was told last."""
+        scripts.busy.begin(argvs[0], trial.has_written)
+
+    def begin(self, position: int) -> None:
+        """A later call of the series begins."""
+        self._time_us, self._position = 0, position
+        self._trial.begin_call(position)
+
+    def step(self) -> None:
+        """The script is at work."""
+        if self._stepped != self._position:
+            self._stepped = self._position
+            self._scripts.busy.begin(self._argvs[self._position], self._trial.has_written)
+        self._scripts.busy.step()
 
     def call(self, argv: list[bytes]) -> Any:
         """`redis.call`."""
@@ -129,7 +153,10 @@ class WritingCall(Call):
         if kind is WRITE:
             if self._flags and "no-writes" in self._flags:
                 raise CommandError(READ_ONLY)
-            if command.denies_oom and self._scripts.is_full() and self._may_not_grow():
+            if self._has_room:
+                if len(argv) == command.blind_argc:
+                    return self._trial.write_blindly(command, argv)
+            elif command.denies_oom and self._scripts.is_full() and self._may_not_grow():
                 raise CommandError(self._scripts.refusal)
             return self._trial.write(command, argv)
         if SELECTS in command.traits:
@@ -140,6 +167,7 @@ class WritingCall(Call):
                 raise CommandError(READ_ONLY)
             self._trial.put_off(command, argv)
             return self._scripts.foretell(command, argv)
+        self._trial.catch_up()
         return self._own(command, argv)
 
     def database(self) -> int:

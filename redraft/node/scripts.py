@@ -31,6 +31,7 @@ from redraft.node.session import Session
 from redraft.node.subscriptions import NAMED, PATTERN, SHARD
 from redraft.resp.parser import RequestParser
 from redraft.scripting.interpreter import Interpreter
+from redraft.scripting.state import AT_ONCE, Series
 from redraft.shard.trial import Trial
 
 if TYPE_CHECKING:
@@ -214,8 +215,27 @@ class Scripts:
             raise CommandError(self.refusal)
 
     def _begin_writing(self, trial: Trial, argv: list[bytes], flags: frozenset[str]) -> WritingCall:
-        self.busy.begin(argv, trial.has_written)
-        return (ShownWritingCall if self._node.observer.monitors else WritingCall)(self, trial, flags)
+        return (ShownWritingCall if self._node.observer.monitors else WritingCall)(self, trial, flags, [argv])
+
+    def write_series(self, trial: Trial, argvs: list[list[bytes]], *, by_sha: bool) -> list[Any] | None:
+        """The first of several EVALs or EVALSHAs, as far as they call one script, which was called before."""
+        script = self._known[by_sha].get(argvs[0][1]) if trial.keyspace.library is self._known_in else None
+        return None if script is None else self._series(trial, argvs, script.sha, None, script.flags or NO_FLAGS)
+
+    def call_series(self, trial: Trial, argvs: list[list[bytes]]) -> list[Any] | None:
+        """The same of FCALLs."""
+        library, function = self._function(trial.keyspace.library, argvs[0][1])
+        return self._series(trial, argvs, library.sha, function.name, function.flags)
+
+    def _series(
+        self, trial: Trial, argvs: list[list[bytes]], sha: str, function: str | None, flags: frozenset[str]
+    ) -> list[Any] | None:
+        if self._node.observer.monitors or not self.surely_has_room() or (series := _maybe_series(argvs)) is None:
+            return None
+        try:
+            return self._interpreter.run_series(sha, function, series, WritingCall(self, trial, flags, argvs))
+        finally:
+            self.busy.end()
 
     def read(self, context: Context, argv: list[bytes], *, by_sha: bool) -> Any:
         """EVAL_RO and EVALSHA_RO."""
@@ -350,6 +370,10 @@ class Scripts:
         """Show a command that a script has called to those who monitor."""
         self._node.observer.feed_monitors_of_script(database, argv)
 
+    def surely_has_room(self) -> bool:
+        """Whether nobody need ask `is_full` during this trial."""
+        return not self._node.room.may_be_full()
+
     def is_full(self) -> bool:
         """Whether there is no room for more."""
         return self._node.room.is_full()
@@ -377,8 +401,21 @@ class Scripts:
         return channels.listeners(NAMED, argv[1]) + sum(channels.listeners(PATTERN, name) for name in patterns)
 
 
-_FEW = {b"%d" % count: count for count in range(10)}
+_FEW = {b"%d" % count: count for count in range(32)}
 MANY = 1 << 62
+
+
+def _maybe_series(argvs: list[list[bytes]]) -> Series | None:
+    """The first calls, if several name the same script with as many keys and arguments."""
+    name, keys, size = argvs[0][1], argvs[0][2], len(argvs[0])
+    words: list[bytes] = []
+    calls = 0
+    for argv in argvs[: AT_ONCE // max(1, size - 3)]:
+        if len(argv) != size or argv[1] != name or argv[2] != keys:
+            break
+        words += argv[3:]
+        calls += 1
+    return Series(calls, _FEW[keys], words) if calls > 1 and 3 + _FEW.get(keys, MANY) <= size else None
 
 
 def _would_wait(argv: list[bytes]) -> bool:

@@ -188,7 +188,7 @@ class RequestParser:
 
     def _feed_many(self, data: bytes) -> list[list[bytes]]:
         commands = self._read_whole(data) if data.endswith(b"\r\n") else None
-        unfinished = commands is None
+        are_counted, unfinished = commands is not None, False
         if commands is None:
             commands, unfinished = self._read_each(data)
         try:
@@ -199,7 +199,7 @@ class RequestParser:
             believed = (
                 not (b"\r" in arguments or b"$" in arguments or b"*" in arguments)
                 and data.count(b"\r\n$", 0, end) == sum(map(len, commands))
-                and data.count(b"\r\n*", 0, end) == len(commands) - 1
+                and (are_counted or data.count(b"\r\n*", 0, end) == len(commands) - 1)
                 and type(last) is list
                 and data.endswith(b"\r\n" + _pack(tuple(last[-1:]))[4:], 0, end)
             )

@@ -24,14 +24,17 @@ end
 -- Called every `private.INTERVAL` instructions.
 function private.hook()
   if not stopped then
-    local text, kind = private.step()
+    local text, kind = private.step(private.place)
     if kind then stopped = text end
   end
   if stopped then error(stopped, 0) end
 end
 
+-- Which call of a series runs; the host hears of it with whatever it is asked first.
+private.place = 1
+
 function private.begin()
-  stopped = nil
+  stopped, private.place = nil, 1
 end
 
 -- The innermost frame that is the script's own, and how it called what is above it ('method', 'global', …).

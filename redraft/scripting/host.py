@@ -16,6 +16,10 @@ class Host(Protocol):
     An exception other than CommandError ends the script at once, which cannot catch it, and leaves `Interpreter.run`.
     """
 
+    def begin(self, position: int) -> None:
+        """What is asked from now on, a later call of a series asks. Of the first one, at position 0, the host does not
+        hear this, nor of one that asks nothing."""
+
     def call(self, argv: list[bytes]) -> Any:
         """Execute a command: `redis.call` and `redis.pcall`. Answers a reply value of `resp.reply`.
 
@@ -46,6 +50,9 @@ class Loading:
     def __init__(self, host: Host) -> None:
         self._host = host
         self._steps = 0
+
+    def begin(self, position: int) -> None:
+        pass
 
     def call(self, argv: list[bytes]) -> Any:
         raise CommandError("ERR redis.call can only be called inside a script invocation")

@@ -8,7 +8,7 @@ from redraft.errors import CommandError
 from redraft.scripting.host import Host, Loading
 from redraft.scripting.library import Function, Library, name_of
 from redraft.scripting.script import Script, body, flags_of, sha1
-from redraft.scripting.state import Failed, State
+from redraft.scripting.state import Failed, Series, State
 
 
 class Interpreter:
@@ -53,11 +53,25 @@ class Interpreter:
         """Call a function of a library, as `run` does a script. Functions of a library share its local variables, which
         last as long as the Lua state does.
         """
-        sha = sha1(library.source)
-        state = self._begun()
+        state, sha = self._begun(), library.sha
         if sha not in self._compiled:
             self._load(library.name, library.source, host)
         return self._answer(state, state.run(sha.encode(), function.encode("latin-1"), keys, argv, host), function)
+
+    def run_series(self, sha: str, function: str | None, series: Series, host: Host) -> list[Any]:
+        """Run the first calls of a series, of a script or of a library's function; their reply values. It runs none
+        that was not run or called before, and none where memory is short.
+
+        What the host raises, other than CommandError, ends the series and stands in the place of its last reply.
+        """
+        state = self._state
+        if state is None or sha not in self._compiled:
+            return []
+        name = None if function is None else function.encode("latin-1")
+        replies = state.run_series(self._compiled[sha], name, series, host)
+        if replies:
+            replies[-1] = self._answer(state, replies[-1], function or sha)
+        return replies
 
     def memory_bytes(self) -> int:
         """What Lua holds."""
@@ -105,7 +119,7 @@ class Interpreter:
             )
             for function, flags, description in zip(found[::3], found[1::3], found[2::3], strict=True)
         ]
-        return Library(name, source, tuple(functions))
+        return Library(name, source, sha, tuple(functions))
 
     def _begun(self) -> State:
         if self._state is not None and self._state.is_crowded():

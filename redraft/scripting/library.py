@@ -30,6 +30,8 @@ class Library:
 
     name: str
     source: bytes
+    sha: str
+    """The SHA-1 of the source."""
     functions: tuple[Function, ...]
     """In the order in which they were registered."""
 

@@ -16,11 +16,7 @@ local redis = private.add('redis', {
 
 local function ask(one, many, ...)
   local a, b, c, d = ...
-  local count = select('#', ...)
-  if count < 5 and type(a) == 'string' and (count < 2 or type(b) == 'string')
-    and (count < 3 or type(c) == 'string') and (count < 4 or type(d) == 'string') then
-    return one(...)
-  end
+  local count, place = select('#', ...), private.place
   if count < 5 and count > 0 then
     if type(a) == 'number' then a = format('%.17g', a) end
     if type(b) == 'number' then b = format('%.17g', b) end
@@ -28,10 +24,10 @@ local function ask(one, many, ...)
     if type(d) == 'number' then d = format('%.17g', d) end
     if type(a) == 'string' and (count < 2 or type(b) == 'string') and (count < 3 or type(c) == 'string')
       and (count < 4 or type(d) == 'string') then
-      if count == 3 then return one(a, b, c) end
-      if count == 2 then return one(a, b) end
-      if count == 4 then return one(a, b, c, d) end
-      return one(a)
+      if count == 3 then return one(place, a, b, c) end
+      if count == 2 then return one(place, a, b) end
+      if count == 4 then return one(place, a, b, c, d) end
+      return one(place, a)
     end
   end
   if count == 0 then return 'ERR Please specify at least one argument for this redis lib call', OWN_ERROR end
@@ -46,13 +42,12 @@ local function ask(one, many, ...)
     end
     sizes[i] = #word
   end
-  if count < MANY then return one(unpack(words, 1, count)) end
-  return many(concat(words), concat(sizes, ' '))
+  if count < MANY then return one(place, unpack(words, 1, count)) end
+  return many(place, concat(words), concat(sizes, ' '))
 end
 
 local function answer(raises, value, kind)
   if not kind then return value end
-  if kind == STATUS then return {ok = value} end
   if kind == STOP then private.stop(value) end
   local err = {err = value}
   if kind == ERROR then err.ignore_error_stats_update = true end
@@ -60,13 +55,24 @@ local function answer(raises, value, kind)
   return err
 end
 
-function redis.call(...)
-  return answer(true, ask(host.call, host.call_many, ...))
+-- Most commands have two to four words, all of them strings: these go straight to the host.
+local function caller(raises)
+  local call, call_many = host.call, host.call_many
+  return function(...)
+    local count, a, b, c, d = select('#', ...), ...
+    if count < 5 and type(a) == 'string' and type(b) == 'string' and (count < 3 or type(c) == 'string')
+      and (count < 4 or type(d) == 'string') then
+      a, b = call(private.place, ...)
+    else
+      a, b = ask(call, call_many, ...)
+    end
+    if not b then return a end
+    if b == STATUS then return {ok = a} end
+    return answer(raises, a, b)
+  end
 end
 
-function redis.pcall(...)
-  return answer(false, ask(host.call, host.call_many, ...))
-end
+redis.call, redis.pcall = caller(true), caller(false)
 
 function redis.acl_check_cmd(...)
   return answer(true, ask(host.may_call, host.may_call_many, ...)) == 1
@@ -113,7 +119,7 @@ function redis.setresp(...)
   local version = tonumber((...))
   if version ~= 2 and version ~= 3 then refuse('RESP version must be 2 or 3.') end
   private.protocol = version
-  host.set_protocol(version)
+  answer(true, host.set_protocol(private.place, version))
 end
 
 function redis.set_repl(...)

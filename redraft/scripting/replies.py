@@ -129,6 +129,15 @@ def from_lua(parts: list[Any]) -> Any:
     return _read(iter(parts))
 
 
+def from_series(answers: list[Any], parts: list[Any]) -> list[Any]:
+    """The reply values of a series. An answer is a string, a number, True for OK, or False for the next in `parts`."""
+    rest = iter(parts)
+    return [
+        OK if each is True else _read(rest) if each is False else integer(each) if type(each) is float else each
+        for each in answers
+    ]
+
+
 def _read(parts: Iterator[Any]) -> Any:
     part = next(parts)
     if type(part) is bytes:

@@ -2,7 +2,7 @@
 
 local private = ...
 local select, type, next, rawget, unpack, error, xpcall = select, type, next, rawget, unpack, error, xpcall
-local format = string.format
+local format, gcinfo = string.format, gcinfo
 local globals, explain = private.globals, private.explain
 
 -- An answer leaves as a value of its own, or else as (kind, …). See `replies.py`, which has the same numbers.
@@ -161,6 +161,36 @@ end
 local scripts = {} -- functions by SHA-1
 local keys, argv = {}, {} -- what came in portions
 
+-- A series is one script that is called again and again, with `key_count` keys among `width` words each time. Each
+-- answer is a string, a number, true for the status OK, or false for what comes next in `parts`.
+local answers
+
+local function run_series(script, is_function, calls, key_count, width, most_kb, words)
+  local before = 0
+  for place = 1, calls do
+    private.place, private.protocol = place, 2
+    local keys_now = key_count == 1 and {words[before + 1]} or {unpack(words, before + 1, before + key_count)}
+    local argv_now = {unpack(words, before + key_count + 1, before + width)}
+    local value
+    if is_function then
+      value = script(keys_now, argv_now)
+    else
+      globals.KEYS, globals.ARGV = keys_now, argv_now
+      value = script()
+    end
+    local kind = type(value)
+    if kind == 'table' and rawget(value, 'ok') == 'OK' and rawget(value, 'err') == nil then
+      value = true
+    elseif kind ~= 'string' and kind ~= 'number' then
+      put(value, 0)
+      value = false
+    end
+    answers[place], before = value, before + width
+    if private.has_coroutines then private.forget_coroutines() end
+    if gcinfo() > most_kb then return end
+  end
+end
+
 return {
   compile = function(sha, source, name)
     local chunk, problem = private.compile(source, name, private.environment)
@@ -188,6 +218,22 @@ return {
     end
     count = 0
     return whole(finished(xpcall(answer, explain)))
+  end,
+  -- Ends with the first call that fails, and answers its error; or early, when more than `most_kb` are in use.
+  run_series = function(sha, name, calls, key_count, width, most_kb, ...)
+    private.begin()
+    parts, count, answers = {}, 0, {}
+    local script, words = name and private.function_of(sha, name) or scripts[sha], {...}
+    return finished(xpcall(function()
+      return run_series(script, name, calls, key_count, width, most_kb, words)
+    end, explain))
+  end,
+  -- How many parts the last series has left, and an answer for each call that it has begun.
+  answers = function()
+    local all, begun = answers or {}, private.place
+    private.begin()
+    answers = nil
+    return count or 0, unpack(all, 1, begun)
   end,
   load = private.load_library,
   more = take,

@@ -7,6 +7,9 @@ allocates nothing.
 
 No exception may pass through Lua either: scripts could catch it, and reach all of Python by its attributes. What a host
 raises is kept here, the script is stopped, and it is raised when Lua has returned.
+
+To cross the border takes longer than most scripts do. So calls of one script that follow each other cross it together,
+as a *series*; the host hears that another has begun when that first asks it something.
 """
 
 from __future__ import annotations
@@ -16,13 +19,13 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from lupa.lua51 import LuaMemoryError, LuaRuntime
+from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
 
 from redraft.errors import CommandError
 from redraft.resp.reply import OK, Status
 from redraft.scripting.bytecode import TooComplex, mended
 from redraft.scripting.host import Host
-from redraft.scripting.replies import error_text, from_lua, integer, status, to_lua
+from redraft.scripting.replies import error_text, from_lua, from_series, integer, status, to_lua
 
 FILES = (
     "errors", "sandbox", "patterns", "random", "bit", "floats", "cjson", "cmsgpack", "struct",
@@ -58,6 +61,17 @@ class Failed(NamedTuple):
     line: int = 0
 
 
+class Series(NamedTuple):
+    """Calls of one script or function that have equally many keys and arguments: `AT_ONCE` words in all at most, and
+    as many calls."""
+
+    calls: int
+    key_count: int
+    """How many keys each call has."""
+    words: list[bytes]
+    """The keys and arguments of the first call, then those of the second, and so on."""
+
+
 class State:
     """A Lua state with Redis's globals."""
 
@@ -72,6 +86,8 @@ class State:
         self._failure: BaseException | None = None
         """What the host raised, other than CommandError."""
         self._protocol = 2
+        self._place = 1
+        """Which call of a series the host has heard of last, counted from 1."""
         runtime = self._runtime = LuaRuntime(
             encoding=None,
             register_eval=False,
@@ -94,9 +110,9 @@ class State:
         host = runtime.table_from(
             {
                 b"call": self._call,
-                b"call_many": lambda words, sizes: self._call(*_apart(words, sizes)),
+                b"call_many": lambda place, words, sizes: self._call(place, *_apart(words, sizes)),
                 b"may_call": self._may_call,
-                b"may_call_many": lambda words, sizes: self._may_call(*_apart(words, sizes)),
+                b"may_call_many": lambda place, words, sizes: self._may_call(place, *_apart(words, sizes)),
                 b"log": self._log,
                 b"find": lambda text, pattern, start: text.find(pattern, start),
                 b"set_repl": self._set_repl,
@@ -111,6 +127,7 @@ class State:
         self._compile, self._load, self._add, self._run, self._more, self._rest = (
             functions[name] for name in (b"compile", b"load", b"add", b"run", b"more", b"rest")
         )
+        self._run_series, self._answers = functions[b"run_series"], functions[b"answers"]
         runtime.execute(b"local globals = _G for name in pairs(globals) do globals[name] = nil end")
         runtime.set_max_memory(memory_limit)
 
@@ -169,18 +186,49 @@ class State:
             raise self._failure
         return answer
 
+    def run_series(self, sha: bytes, function: bytes | None, series: Series, host: Host) -> list[Any]:
+        """As `run` for the first calls of a series: it ends with one that fails, and when the answers take much memory.
+
+        Answers what those have answered; for the last one that may be a `Failed`, or what the host has raised. Answers
+        nothing where there is little room for the words.
+        """
+        calls, key_count, words = series
+        most_bytes = self._memory_limit // 4
+        if self._used_bytes() + sum(map(len, words)) + ROOM_BYTES > most_bytes:
+            return []
+        self._host, self._failure, self._protocol = host, None, 2
+        self._collect_at = self._half
+        try:
+            failed = self._run_series(sha, function, calls, key_count, len(words) // calls, most_bytes >> 10, *words)
+        except LuaMemoryError:
+            self.exhausted = True
+            failed = _FAILED, OUT_OF_MEMORY
+        except LuaError as error:  # it was stopped between its protected call and the border
+            failed = _FAILED, str(error).partition("\n")[0].encode("latin-1", "replace")
+        self._host, self._place = None, 1
+        self._runtime.set_max_memory(0)  # what has been done is answered, whatever the last call has left
+        count, *answers = self._answers()
+        parts = self._all_parts([], count)
+        self._runtime.set_max_memory(self._memory_limit)
+        if failed is None:
+            return from_series(answers, parts)
+        return [*from_series(answers[:-1], parts), self._failure or Failed(*failed[1:])]
+
     def _take_apart(self, answer: tuple[Any, ...]) -> Any:
         if answer[0] == _FAILED:
             self._rest()
             return Failed(*answer[1:])
         if answer[1] <= AT_ONCE:
             return from_lua(list(answer[2:]))
-        parts = list(answer[2:])
-        while len(parts) < answer[1]:
+        return from_lua(self._all_parts(list(answer[2:]), answer[1]))
+
+    def _all_parts(self, parts: list[Any], count: int) -> list[Any]:
+        """Fetch those parts of an answer that are still in Lua."""
+        while len(parts) < count:
             more = self._more(len(parts) + 1)
             parts += more if type(more) is tuple else (more,)
         self._rest()
-        return from_lua(parts)
+        return parts
 
     def memory_bytes(self) -> int:
         """What Lua holds."""
@@ -193,6 +241,7 @@ class State:
     def close(self) -> None:
         """Let go of Lua's memory, which takes as long as there is much of it."""
         del self._runtime, self._used_bytes, self._compile, self._load, self._add, self._run, self._more, self._rest
+        del self._run_series, self._answers
 
     def _has_room(self, size: int) -> bool:
         """Whether `size` more bytes may be passed to Lua. If not, the state is exhausted."""
@@ -228,39 +277,56 @@ class State:
     def _ask(self, question: Callable[..., Any], *words: Any) -> Any:
         """What the host answers, as Lua takes it. No exception passes."""
         try:
-            reply = question(*words)
+            return self._for_lua(question(*words))
+        except BaseException as error:  # noqa: BLE001 - raised again when Lua has returned
+            return self._refusal(error)
+
+    def _call(self, place: int, *argv: bytes) -> Any:
+        """As `_ask` for a command; flat, since nearly all that scripts ask is this."""
+        assert self._host is not None
+        try:
+            if place != self._place:
+                self._place, self._protocol = place, 2
+                self._host.begin(place - 1)
+            reply = self._host.call([*argv])
             if reply is OK and self._used_bytes() + ROOM_BYTES < self._memory_limit:
                 return _OK
-            kind = type(reply)
-            if kind is bytes:
-                return self._text(reply)
-            if kind is Status:
-                return self._text(reply.text, _STATUS)
-            if kind is int:
-                return reply
-            if kind is CommandError:
-                return self._text(error_text(reply), _ERROR)
-            if reply is None:
-                return None if self._protocol == 3 else False
-            self._runtime.set_max_memory(0)
-            try:
-                value = to_lua(reply, self._protocol, self._table)
-            finally:
-                self._runtime.set_max_memory(self._memory_limit)
-            return value if self._has_room(0) else (OUT_OF_MEMORY, _STOP)
-        except CommandError as error:
-            return self._text(error_text(error), _ERROR)
+            return reply if type(reply) is int else self._for_lua(reply)
         except BaseException as error:  # noqa: BLE001 - raised again when Lua has returned
-            self._failure = error
-            return self._text(b"ERR stopped", _STOP)
+            return self._refusal(error)
 
-    def _call(self, *argv: bytes) -> Any:
-        assert self._host is not None
-        return self._ask(self._host.call, list(argv))
+    def _turn_to(self, place: int) -> None:
+        """Tell the host which call of a series asks, if that is news."""
+        if place != self._place and self._host is not None:
+            self._place, self._protocol = place, 2
+            self._host.begin(place - 1)
 
-    def _may_call(self, *argv: bytes) -> Any:
+    def _for_lua(self, reply: Any) -> Any:
+        kind = type(reply)
+        if kind is bytes:
+            return self._text(reply)
+        if reply is None:
+            return None if self._protocol == 3 else False
+        if kind is Status:
+            return self._text(reply.text, _STATUS)
+        if kind is CommandError:
+            return self._text(error_text(reply), _ERROR)
+        self._runtime.set_max_memory(0)
+        try:
+            value = to_lua(reply, self._protocol, self._table)
+        finally:
+            self._runtime.set_max_memory(self._memory_limit)
+        return value if self._has_room(0) else (OUT_OF_MEMORY, _STOP)
+
+    def _refusal(self, error: BaseException) -> Any:
+        if isinstance(error, CommandError):
+            return self._text(error_text(error), _ERROR)
+        self._failure = error
+        return self._text(b"ERR stopped", _STOP)
+
+    def _may_call(self, place: int, *argv: bytes) -> Any:
         assert self._host is not None
-        answer = self._ask(self._host.may_call, list(argv))
+        answer = self._ask(self._turn_to, place) or self._ask(self._host.may_call, list(argv))
         return (answer[0], _OWN_ERROR) if type(answer) is tuple and answer[1] == _ERROR else answer
 
     def _log(self, level: float, text: bytes) -> Any:
@@ -271,8 +337,10 @@ class State:
         assert self._host is not None
         return self._ask(self._host.set_repl, int(flags))
 
-    def _set_protocol(self, protocol: int) -> None:
+    def _set_protocol(self, place: int, protocol: int) -> Any:
+        answer = self._ask(self._turn_to, place)
         self._protocol = protocol
+        return answer
 
     def _sha1(self, text: bytes) -> Any:
         return self._text(hashlib.sha1(text, usedforsecurity=False).hexdigest().encode())
@@ -284,11 +352,11 @@ class State:
             return self._text(b"function or expression too complex", _ERROR)
         return None if chunk is None else self._text(chunk)
 
-    def _step(self) -> Any:
+    def _step(self, place: int) -> Any:
         """Called between instructions: answers nothing, or a text and that the script must end with it."""
         if self._used_bytes() > self._collect_at:
             self._collect()
-        return None if self._host is None else self._ask(self._host.step)
+        return None if self._host is None else self._ask(self._turn_to, place) or self._ask(self._host.step)
 
 
 def _refuse(*_: Any) -> Any:

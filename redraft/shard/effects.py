@@ -94,10 +94,7 @@ def logged(parts: list[Part], selected: int) -> tuple[bytes, int]:
 
 
 def _run(effects: list[Effect]) -> tuple[bytes, int]:
-    packed = b"".join([entry.pack(tuple(effect.argv)) for effect in effects])
-    joined = effects[0].command.joined
-    if joined is not None:
-        arguments = joined.maybe_arguments([effect.argv for effect in effects], packed)
-        if arguments is not None:
-            return joined.begin(len(effects)) + arguments, 1
-    return packed, len(effects)
+    argvs, joined = [effect.argv for effect in effects], effects[0].command.joined
+    if joined is not None and (call := joined.maybe_call(argvs)) is not None:
+        return entry.pack(call), 1
+    return b"".join(map(entry.pack, map(tuple, argvs))), len(argvs)

@@ -64,6 +64,8 @@ class Lookups:
         """Count a read that a script has called: it is none of the calls of its command."""
         if reply and command.reply_tells:
             self._found += 1
+        elif reply is None and command.null_tells:
+            self._missed += 1
         else:
             self.look_for(command, [argv], context.db, context.now_ms)
 

@@ -26,6 +26,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
+from itertools import chain
 from random import Random
 from typing import Any, NamedTuple
 
@@ -189,7 +190,7 @@ class Shard:
     def add_tried(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> Batch:
         """Put a run of commands that must be tried (scripts) into the open batch; the batch they are in."""
         batch = self.batch
-        batch.add_tried(owner, command, argvs, database, sum([sum(map(len, argv)) for argv in argvs]))
+        batch.add_tried(owner, command, argvs, database, sum(map(len, chain.from_iterable(argvs))))
         if command.calls:
             batch.trial_ns += command.nanoseconds * len(argvs) // command.calls
         if batch.logged_bytes >= BATCH_BYTES or batch.trial_ns >= TRIAL_NS:

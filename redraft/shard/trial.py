@@ -16,6 +16,9 @@ whose scripts wrote nothing needs no entry.
 
 Scripts that wrote once each, one behind the other, are logged and executed like any run of writes.
 
+The reply of a blind write (`Command.blind_argc`) is known beforehand. So the trial executes it only when something
+looks at the keyspace afterwards, and those at its end neither need to be done nor to be undone.
+
 A node that stops may end a script that takes long. Then nothing is executed of its batch: a script is done whole, as
 far as it goes by itself, or not at all.
 
@@ -24,10 +27,12 @@ What this leaves out: the language of the scripts. A tried command's handler get
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sized
 from functools import partial
 from random import Random
 from typing import Any, Protocol
+
+import msgspec
 
 from redraft.commands import parse
 from redraft.commands.command import Command, Kind, Reply
@@ -36,12 +41,16 @@ from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.trial import KeyspaceTrial
-from redraft.resp.encoder import encode
+from redraft.resp.encoder import ENCODED_OK, encode
+from redraft.resp.reply import OK
 from redraft.shard import entry
 from redraft.shard.batch import NOT_DONE, Batch, Repetition, Takers, Transaction, TransactionStep
 from redraft.shard.effects import Effect, Part, logged, parts_of
-from redraft.shard.executor import Executor, taker_of
+from redraft.shard.executor import RUN_NS, Executor, taker_of
 from redraft.shard.used_keys import note
+
+BULK = 100
+"""So many calls a bulk form is given at once."""
 
 
 class GivenUpError(Exception):
@@ -78,6 +87,23 @@ class TrialContext(Context):
         return super().random
 
 
+class _TriedRun(msgspec.Struct):
+    """A run of scripts while it is tried."""
+
+    command: Command
+    argvs: list[list[bytes]]
+    database: int
+    takers: Takers
+    waiters: Sized
+    """Those who wait for elements: they are served between two scripts."""
+    started_ns: int
+    """When the call began that is executed now."""
+    position: int = 0
+    """Which call that is."""
+    replies: list[Reply] = []
+    effects: list[list[Effect]] = []
+
+
 class Trial:
     """Executes scripts on trial; what their handlers have as context."""
 
@@ -97,7 +123,10 @@ class Trial:
         self._context = TrialContext(earnest.keyspace)
         self._executor.write_context = self._context
         self._undo: KeyspaceTrial
+        self._run: _TriedRun
         self._effects: list[Effect] = []
+        self._blind: list[Effect] = []
+        """Blind writes that are not executed yet."""
 
     # A batch.
 
@@ -112,6 +141,7 @@ class Trial:
             executor.begin(entry.EntryHeader(time_ms, seed))
             for position, run in enumerate(batch.items[: batch.tried[-1].item + 1]):
                 command, argvs, database, takers = run
+                self.catch_up()
                 if position in tried:
                     if isinstance(command, Transaction) and self._is_spoiled(command, time_ms):
                         parts = []
@@ -133,7 +163,9 @@ class Trial:
                     executor.write(None, command, argvs, database)
                 if self.surroundings.gives_up:
                     raise GivenUpError
+            self._undo.unexecuted = {(each.database, each.argv[each.command.first_key]) for each in self._blind}
         finally:
+            self._blind = []
             self._undo.undo()
             self._context.served = []
         batch.tried = []
@@ -147,32 +179,51 @@ class Trial:
     def _scripts(
         self, command: Command, argvs: list[list[bytes]], database: int, takers: Takers
     ) -> tuple[list[list[Effect]], list[Reply]]:
-        """Execute a run of scripts; the effects of each, and its reply."""
-        executor, handler, waiters = self._executor, command.handler, self.keyspace.waiters
-        assert handler is not None
-        scripts: list[list[Effect]] = []
-        replies: list[Reply] = []
-        first_ns = started_ns = self._monotonic_ns()
-        executor.enter_transaction(inside=True)
-        for argv in argvs:
-            self._effects = []
-            self.database = database
-            try:
-                replies.append(handler(self, argv))
-            except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
-                replies.append(executor.failed(command, argv, error))
-            scripts.append(self._effects)
-            ended_ns = self._monotonic_ns()
-            if ended_ns - started_ns >= self._earnest.slow_ns:
-                self._tell_slow(taker_of(takers, len(replies) - 1), command, argv, ended_ns - started_ns)
-            started_ns = ended_ns
-            if waiters:
-                executor.enter_transaction(inside=False)
-                executor.enter_transaction(inside=True)
-        executor.enter_transaction(inside=False)
+        """Execute a run of scripts; their effects, script by script, and their replies."""
+        first_ns = self._monotonic_ns()
+        run = self._run = _TriedRun(command, argvs, database, takers, self.keyspace.waiters.by_place, first_ns)
+        replies = run.replies
+        is_in_bulk = command.run is not None and self._earnest.slow_ns >= RUN_NS
+        self._executor.enter_transaction(inside=True)
+        while (done := len(replies)) < len(argvs):
+            self.begin_call(0)
+            some = self._attempt_some(command, argvs[done : done + BULK]) if is_in_bulk else None
+            replies += some or [self.attempt(command, argvs[done])]
+        self.begin_call(0)
+        self._executor.enter_transaction(inside=False)
+        del self._run
         self._note_uses(command, argvs, database)
-        self._count(command, argvs, replies, started_ns - first_ns)
-        return scripts, replies
+        self._count(command, argvs, replies, run.started_ns - first_ns)
+        return run.effects, replies
+
+    def _attempt_some(self, command: Command, argvs: list[list[bytes]]) -> list[Reply] | None:
+        """Execute the first of some calls by their command's bulk form, if they are for it; their replies."""
+        assert command.run is not None
+        try:
+            replies = command.run(self, argvs) if len(argvs) > 1 else None
+        except CommandError as error:
+            return [error]
+        if replies and isinstance(replies[-1], BaseException):
+            if not isinstance(replies[-1], Exception):
+                raise replies[-1]
+            replies[-1] = self._executor.failed(command, argvs[len(replies) - 1], replies[-1])
+        return replies
+
+    def begin_call(self, position: int) -> None:
+        """A call of a run has ended, and another begins. A bulk form says this before a call other than its first one
+        does anything here; `position` is that among the calls which it was given."""
+        run, now_ns = self._run, self._monotonic_ns()
+        if now_ns - run.started_ns >= self._earnest.slow_ns and run.effects:
+            owner = taker_of(run.takers, run.position)
+            self._tell_slow(owner, run.command, run.argvs[run.position], now_ns - run.started_ns)
+        if run.waiters:
+            self.catch_up()
+            self._executor.enter_transaction(inside=False)
+            self._executor.enter_transaction(inside=True)
+        run.position, run.started_ns = len(run.replies) + position, now_ns
+        self.database = run.database
+        self._effects = []
+        run.effects.append(self._effects)
 
     def _tell_slow(self, owner: object, command: Command, argv: list[bytes], took_ns: int) -> None:
         if self._earnest.on_slow is not None:
@@ -206,6 +257,7 @@ class Trial:
             self.database = database
             started_ns = self._monotonic_ns()
             reply = self.attempt(command, argv)
+            self.catch_up()
             took_ns = self._monotonic_ns() - started_ns
             if took_ns >= self._earnest.slow_ns:
                 self._tell_slow(owner, command, argv, took_ns)
@@ -262,7 +314,7 @@ class Trial:
 
     @property
     def keyspace(self) -> Keyspace:
-        """The keyspace with what was done on trial so far."""
+        """The keyspace with what was done on trial so far, but for blind writes since `catch_up`."""
         return self._earnest.keyspace
 
     def has_written(self) -> bool:
@@ -275,6 +327,7 @@ class Trial:
 
     def record(self, argv: list[bytes]) -> None:
         """Execute one of the log's own words, and log it with what the script writes."""
+        self.catch_up()
         command = self.table.lookup_logged(argv)
         reply = self._executor.write(None, command, [argv], self.database)[0]
         self._effects.append(Effect(command, argv, self.database, encode(reply, 3)))
@@ -293,6 +346,8 @@ class Trial:
 
     def read(self, command: Command, argv: list[bytes]) -> Reply:
         """Execute a read of a script, whose arity was checked; its reply, an error included."""
+        if self._blind:
+            self.catch_up()
         context = self._executor.read_context
         context.database = self.database
         context.db = self._earnest.keyspace.databases[self.database]
@@ -305,6 +360,8 @@ class Trial:
 
     def write(self, command: Command, argv: list[bytes]) -> Reply:
         """Execute a write of a script, whose arity was checked; its reply, an error included."""
+        if self._blind:
+            self.catch_up()
         context, undo, database = self._context, self._undo, self.database
         touches, draws = undo.touches, context.draws
         context.database = database
@@ -317,3 +374,17 @@ class Trial:
             answer = encode(reply, 3) if self.compares else b""
             self._effects.append(Effect(command, argv, database, answer))
         return reply
+
+    def write_blindly(self, command: Command, argv: list[bytes]) -> Reply:
+        """As `write`, for a blind write."""
+        effect = Effect(command, argv, self.database, ENCODED_OK)
+        self._effects.append(effect)
+        self._blind.append(effect)
+        return OK
+
+    def catch_up(self) -> None:
+        """Execute the blind writes: something is about to look at the keyspace."""
+        for effect in self._blind:
+            self._context.select(effect.database)
+            effect.command.handler(self._context, effect.argv)  # type: ignore[misc]
+        self._blind.clear()

@@ -30,8 +30,14 @@ _call = partial(
 )  # fmt: skip
 
 
+def fcall_run(trial: Trial, argvs: list[list[bytes]]) -> list[Any] | None:
+    """FCALLs in a row."""
+    return scripts_of(trial).call_series(trial, argvs)
+
+
 @_call(
     "FCALL", -3, CALLED, summary="Call a function", access=f"RW access update:{KEYS}RW and UPDATE", traits="tried",
+    run=fcall_run,
 )  # fmt: skip
 def fcall(trial: Trial, argv: list[bytes]) -> Any:
     return scripts_of(trial).call(trial, argv)

@@ -27,9 +27,14 @@ _call = partial(
 CALLED = "noscript stale skip_monitor no_mandatory_keys movablekeys"
 
 
+def eval_run(trial: Trial, argvs: list[list[bytes]], *, by_sha: bool = False) -> list[Any] | None:
+    """EVALs or EVALSHAs in a row."""
+    return scripts_of(trial).write_series(trial, argvs, by_sha=by_sha)
+
+
 @_call(
     "EVAL", -3, CALLED, since="2.6.0", summary="Run a Lua script", syntax="script numkeys [key...] [arg...]",
-    access=f"RW access update:{KEYS}RW and UPDATE", traits="tried",
+    access=f"RW access update:{KEYS}RW and UPDATE", traits="tried", run=eval_run,
 )  # fmt: skip
 def eval_(trial: Trial, argv: list[bytes]) -> Any:
     return trial.surroundings.write(trial, argv, by_sha=False)
@@ -38,6 +43,7 @@ def eval_(trial: Trial, argv: list[bytes]) -> Any:
 @_call(
     "EVALSHA", -3, CALLED, since="2.6.0", summary="Run a Lua script that was sent before, by its SHA-1",
     syntax="sha1 numkeys [key...] [arg...]", access="RW access update", traits="tried",
+    run=partial(eval_run, by_sha=True),
 )  # fmt: skip
 def evalsha(trial: Trial, argv: list[bytes]) -> Any:
     return trial.surroundings.write(trial, argv, by_sha=True)
