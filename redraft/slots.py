@@ -14,6 +14,7 @@ from itertools import repeat
 from redraft.ids import SLOT_COUNT, Slot
 
 LONG_KEY_BYTES = 1 << 12
+_BRACE = ord("{")
 
 
 def key_slot(key: bytes) -> Slot:
@@ -22,12 +23,11 @@ def key_slot(key: bytes) -> Slot:
     >>> key_slot(b"foo"), key_slot(b"{user1000}.following") == key_slot(b"user1000")
     (12182, True)
     """
-    start = key.find(b"{")
-    if start >= 0:
-        end = key.find(b"}", start + 1)
-        if end > start + 1:
-            key = key[start + 1 : end]
-    return Slot(crc_hqx(key, 0) % SLOT_COUNT)
+    if _BRACE in key:
+        tag, is_closed, _ = key.partition(b"{")[2].partition(b"}")
+        if tag and is_closed:
+            key = tag
+    return crc_hqx(key, 0) % SLOT_COUNT  # type: ignore[return-value]  # to call `Slot` takes as long as the CRC
 
 
 def maybe_pattern_slot(pattern: bytes) -> Slot | None:

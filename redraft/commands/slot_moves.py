@@ -141,17 +141,17 @@ def own(context: Context, argv: list[bytes]) -> Reply:
 
 def _take(context: Context, brought: list[bytes], later_ms: int) -> None:
     """Set the keys that were brought; those that have a time to live keep what is left of it."""
-    keyspace = context.keyspace
-    for place in range(0, len(brought), 3):
-        number, key, record = brought[place : place + 3]
+    numbers, keys, records = brought[::3], brought[1::3], brought[2::3]
+    if len({*numbers}) == 1 and numbers[0].isdigit() and (strings := codec.maybe_strings(records)) is not None:
+        database = _database(context, numbers[0])
+        database.replace_all(keys, strings)
+        _note_new(context, database, keys)
+        return
+    for number, key, record in zip(numbers, keys, records, strict=True):
         if number.endswith(MORE_OF_IT):
-            _add(keyspace.databases[parse.positive(number[:-1])], key, record, context.now_ms)
+            _add(context.keyspace.databases[parse.positive(number[:-1])], key, record, context.now_ms)
             continue
-        if number != RECEIPTS and parse.positive(number) >= len(keyspace.databases):
-            limit = keyspace.limit
-            keyspace.set_limit(int(number) + 1)
-            keyspace.limit = limit  # commands may name as many as its leader says, which it may not have heard yet
-        database = keyspace.receipts if number == RECEIPTS else keyspace.databases[int(number)]
+        database = _database(context, number)
         if not record:
             database.delete(key)
             continue
@@ -159,10 +159,26 @@ def _take(context: Context, brought: list[bytes], later_ms: int) -> None:
         database.replace(key, value)
         if deadline_ms is not None:
             database.set_deadline(key, deadline_ms + later_ms)
-        if context.uses is not None and number != RECEIPTS:
-            context.uses.of(database).note(
-                [key], context.uses.now_ms
-            )  # it is new here, and may be evicted as any other
+        if number != RECEIPTS:
+            _note_new(context, database, [key])
+
+
+def _database(context: Context, word: bytes) -> Database:
+    """The database that keys are brought to; it is made if this shard has fewer."""
+    keyspace = context.keyspace
+    if word == RECEIPTS:
+        return keyspace.receipts
+    if (number := parse.positive(word)) >= len(keyspace.databases):
+        limit = keyspace.limit
+        keyspace.set_limit(number + 1)
+        keyspace.limit = limit  # commands may name as many as its leader says, which it may not have heard yet
+    return keyspace.databases[number]
+
+
+def _note_new(context: Context, database: Database, keys: list[bytes]) -> None:
+    """Keys are new here, and may be evicted as any others."""
+    if context.uses is not None:
+        context.uses.of(database).note(keys, context.uses.now_ms)
 
 
 def _add(database: Database, key: bytes, record: bytes, now_ms: int) -> None:

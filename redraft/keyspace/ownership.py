@@ -25,7 +25,7 @@ from msgspec import structs
 
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT
-from redraft.slots import SlotRanges, in_ranges, ranges_of
+from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_in, ranges_of
 
 ALL_SLOTS = frozenset(range(SLOT_COUNT))
 STALE = "ERR the move goes on otherwise"
@@ -93,9 +93,9 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     def seal(self, move: int, slots: SlotRanges) -> Ownership:
         """Own slots no more. Raises CommandError."""
-        if move <= self.over or move in self.leaving or not in_ranges(slots) <= in_ranges(self.slots):
+        if move <= self.over or move in self.leaving or bits_of(slots) & ~bits_of(self.slots):
             raise CommandError(STALE)
-        left = ranges_of(in_ranges(self.slots) - in_ranges(slots))
+        left = ranges_in(bits_of(self.slots) & ~bits_of(slots))
         return structs.replace(self, slots=left, leaving={**self.leaving, move: Leaving(slots)})
 
     def unseal(self, move: int) -> Ownership:
@@ -103,7 +103,7 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         leaving = self.leaving.get(move)
         if leaving is None or leaving.is_given:
             raise CommandError(STALE)
-        slots = ranges_of(in_ranges(self.slots) | in_ranges(leaving.slots))
+        slots = ranges_in(bits_of(self.slots) | bits_of(leaving.slots))
         return structs.replace(self, slots=slots, leaving=_without(self.leaving, move))
 
     def give(self, move: int) -> Ownership:
@@ -124,7 +124,7 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         if (
             move <= self.over
             or (earlier is not None and earlier.attempt >= attempt)
-            or any(in_ranges(slots) & in_ranges(each) for each in others)
+            or any(bits_of(slots) & bits_of(each) for each in others)
         ):
             raise CommandError(STALE)
         return self._with_coming(move, Coming(slots, attempt))
@@ -140,7 +140,7 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         """Own the slots of a move, whose last part was brought."""
         coming = self.coming[move]
         owned = self._with_coming(move, structs.replace(coming, next=-1, is_owned=True))
-        slots = ranges_of(in_ranges(self.slots) | in_ranges(coming.slots))
+        slots = ranges_in(bits_of(self.slots) | bits_of(coming.slots))
         return structs.replace(owned, slots=slots, epoch=self.epoch + 1)
 
     def decline(self, move: int, attempt: int, slots: SlotRanges) -> Ownership:
@@ -149,7 +149,7 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         if move <= self.over:
             raise CommandError(STALE)
         coming = self.coming.get(move) or Coming(slots, 0)
-        if coming.is_owned or in_ranges(slots) & in_ranges(self.slots):
+        if coming.is_owned or bits_of(slots) & bits_of(self.slots):
             return self
         return self._with_coming(move, structs.replace(coming, attempt=max(coming.attempt, attempt), next=-1))
 

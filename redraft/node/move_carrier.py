@@ -39,6 +39,7 @@ from redraft.ids import GroupId
 from redraft.keyspace import library
 from redraft.keyspace.ownership import STALE
 from redraft.levels import PORTIONS
+from redraft.node.move_pace import MovePace
 from redraft.node.move_parts import parts
 from redraft.node.slot_map import SlotMap, place_of
 from redraft.node.talks import FailedError, Said, Side, Steps, expect
@@ -59,6 +60,8 @@ FEW_CHANGES = 100
 """So many changed keys are brought while the slots are sealed."""
 MOST_ROUNDS = 20
 """So often changes are brought before the slots are sealed however many there are."""
+COPIES = "copies"
+"""The phase in which all keys are brought for the first time."""
 FOR_GOOD = 1 << 62
 """Stands for an attempt behind which there is none."""
 CLOSE_MS = 1000
@@ -114,7 +117,8 @@ class Progress:
 class Carrier:
     """Carries one move out, from the source's leader."""
 
-    def __init__(self, node: Host, number: int, move: SlotMove, progress: Progress) -> None:
+    def __init__(self, node: Host, number: int, move: SlotMove, progress: Progress, pace: MovePace) -> None:
+        self._pace = pace
         self._node, self._number, self._move, self.progress = node, number, move, progress
         self._side = node.sides[place_of(move.source)]
         self._keyspace = self._side.shard.keyspace
@@ -245,7 +249,7 @@ class Carrier:
         keyspace.observe(self)
         keyspace.receipts.on_change = self._on_receipt
         try:
-            progress.phase, progress.percent, progress.keys, progress.size_bytes = "copies", 0, 0, 0
+            progress.phase, progress.percent, progress.keys, progress.size_bytes = COPIES, 0, 0, 0
             progress.is_stuck = False
             for part in self._parts(self._all()):
                 yield self._bring(number, part)
@@ -362,8 +366,8 @@ class Carrier:
             before += size
 
     def _parts(self, places: Iterable[tuple[bytes, bytes]]) -> Iterator[list[bytes]]:
-        divides = self._node.config.table.level >= PORTIONS
-        return parts(self._keyspace, places, self._changed, self._side.shard.applied.time_ms, divides=divides)
+        divides, now_ms = self._node.config.table.level >= PORTIONS, self._side.shard.applied.time_ms
+        return parts(self._keyspace, places, self._changed, now_ms, divides=divides, is_quiet=self._pace.is_quiet)
 
     def _take_changes(self) -> list[tuple[bytes, bytes]]:
         changed = [*self._changed]

@@ -6,7 +6,7 @@ left of it does not go: whoever watches the keys (`node.move_carrier`) brings it
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 
 from redraft.commands.slot_moves import MORE_OF_IT, RECEIPTS
 from redraft.keyspace.keyspace import Keyspace
@@ -15,49 +15,57 @@ from redraft.values import codec
 from redraft.values.value import AnyValue, Divisible
 
 PART_KEYS = 250
-PART_BYTES = 64 * 1024
-"""About so much is brought by one entry. With four times as much a client of both shards waits four times as long, and
-the move is over no sooner."""
+PART_BYTES = 128 * 1024
+"""About so much is brought by one entry. With four times as much a client of both shards waits four times as long."""
+QUIET_FACTOR = 4
+"""So many times as much where there are hardly any clients: each entry costs each replica an fsync."""
 
 Place = tuple[bytes, bytes]
 """The number of a database, and the name of a key in it."""
 
 
 def parts(
-    keyspace: Keyspace, places: Iterable[Place], changed: Collection[Place], now_ms: int, *, divides: bool
-) -> Iterator[list[bytes]]:
+    keyspace: Keyspace, places: Iterable[Place], changed: Collection[Place], now_ms: int, *, divides: bool,
+    is_quiet: Callable[[], bool],
+) -> Iterator[list[bytes]]:  # fmt: skip
     """Keys with their records, as they are when each part is asked for: a number, a name and a record for each.
 
     `changed` are the places that are to be brought anew. `divides`: the other shard knows portions.
     """
     part: list[bytes] = []
-    size = 0
+    size, factor = 0, 1
     for place in places:
-        for number, key, record in _records(keyspace, place, changed, now_ms, divides=divides):
-            part += [number, key, record]
+        for number, key, record in _records(keyspace, place, changed, now_ms, divides):
+            part += number, key, record
             size += len(key) + len(record)
-            if size >= PART_BYTES or len(part) >= 3 * PART_KEYS or number.endswith(MORE_OF_IT):
+            if size >= factor * PART_BYTES or len(part) >= 3 * factor * PART_KEYS or number != place[0]:
                 yield part
-                part, size = [], 0
+                part, size, factor = [], 0, QUIET_FACTOR if is_quiet() else 1
     if part:
         yield part
 
 
 def _records(
-    keyspace: Keyspace, place: Place, changed: Collection[Place], now_ms: int, *, divides: bool
-) -> Iterator[tuple[bytes, bytes, bytes]]:
+    keyspace: Keyspace, place: Place, changed: Collection[Place], now_ms: int, divides: bool
+) -> Iterable[tuple[bytes, bytes, bytes]]:
     number, key = place
     database = keyspace.receipts if number == RECEIPTS else keyspace.databases[int(number)]
-    value, deadline_ms = database.peek(key), database.deadline(key)
+    value, deadline_ms = database.peek(key), database.deadlines.get(key)
     if value is None or (deadline_ms is not None and deadline_ms <= now_ms):
-        yield number, key, b""
-    elif not divides or number == RECEIPTS or value_bytes(value) <= PART_BYTES:
-        yield number, key, codec.encode(value, deadline_ms)
-    else:
-        for start, portion in _portions(value):
-            if start and place in changed:
-                return
-            yield number + MORE_OF_IT if start else number, key, codec.encode(portion, deadline_ms)
+        return ((number, key, b""),)
+    if (len(value) if type(value) is bytes else value_bytes(value)) <= PART_BYTES or not divides or number == RECEIPTS:
+        return ((number, key, codec.encode(value, deadline_ms)),)
+    return _records_of_portions(place, value, deadline_ms, changed)
+
+
+def _records_of_portions(
+    place: Place, value: AnyValue, deadline_ms: int | None, changed: Collection[Place]
+) -> Iterator[tuple[bytes, bytes, bytes]]:
+    number, key = place
+    for start, portion in _portions(value):
+        if start and place in changed:
+            return
+        yield number + MORE_OF_IT if start else number, key, codec.encode(portion, deadline_ms)
 
 
 def _portions(value: AnyValue) -> Iterator[tuple[int, AnyValue]]:

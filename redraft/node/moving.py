@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING
 from redraft.cluster.slot_moves import Moves, active
 from redraft.commands.slot_moves import MORE, pack_slots
 from redraft.ids import GroupId
-from redraft.node.move_carrier import FOR_GOOD, Carrier, Host, Progress, is_sealed
+from redraft.node.move_carrier import COPIES, FOR_GOOD, Carrier, Host, Progress, is_sealed
+from redraft.node.move_pace import MovePace
 from redraft.node.slot_map import place_of
 from redraft.node.talks import Said, Steps, Talk, leads
 from redraft.resp.encoder import encode
@@ -45,6 +46,7 @@ class Moving:
         self._rest: dict[int, int] = {}
         """Raft ticks until the next attempt of a move."""
         self._clearing: dict[GroupId, Talk] = {}
+        self._pace = MovePace()
         self._stepped_ms = -1
         """When the tick began that has gone on with moves last."""
         self.is_held_up = False
@@ -53,14 +55,19 @@ class Moving:
     def step(self) -> None:
         """Go on with all that was answered. Where this node leads both shards an answer comes at once; so what is over
         a turn's time waits for the next tick, which then follows at once."""
+        if not self._talks and not self._clearing:
+            self.is_held_up = False
+            return
         node = self._node
         passed_ms = node.clock.monotonic_ns() // 1_000_000 - node.steady_ms
         self.is_held_up = bool(self._talks) and self._stepped_ms == node.steady_ms and passed_ms >= TURN_MS
         if not self.is_held_up:
             self._stepped_ms = node.steady_ms
-            for talk in list(self._talks.values()):
-                talk.step()
-            if self._clearing:
+            has_turn = self._pace.take_turn(node.steady_ms)
+            for number, talk in list(self._talks.items()):
+                if has_turn or self.progress[number].phase != COPIES:
+                    talk.step()
+            if has_turn and self._clearing:
                 waited_for = {move.to for move in node.config.table.moves.values()}
                 for group in waited_for & self._clearing.keys():
                     self._clearing[group].step()
@@ -81,6 +88,8 @@ class Moving:
         for number in [each for each in self.progress if each not in table.moves]:
             del self.progress[number]
             self._rest.pop(number, None)
+        if table.moves:
+            self._pace.look(sum([side.shard.executor.commands for side in node.sides]), node.steady_ms)
         unprepared = self._prepare(table.moves)
         for number in active(table.moves) if table.moves else ():
             move = table.moves[number]
@@ -96,7 +105,7 @@ class Moving:
             progress = self.progress.get(number)
             if progress is None:
                 progress = self.progress[number] = Progress(node.clock.monotonic_ns(), side.clocks.now_ms())
-            carrier = Carrier(node, number, move, progress)
+            carrier = Carrier(node, number, move, progress, self._pace)
             self._talks[number] = Talk(node, carrier.steps(), carrier.term)
         self._clear()
         self.step()

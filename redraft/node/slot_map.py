@@ -145,8 +145,10 @@ class SlotMap:
         for place, ranges in owned:
             _give(owners, ranges, place)
         places = owners
-        if shut or max(owners) >= sides:  # a shard that is not here yet will be made in a moment
+        if any(place >= sides for place, _ in owned) and max(owners) >= sides:  # it will be made here in a moment
             places = [place if place < sides else SHUT for place in owners]
+        if shut:
+            places = places.copy()
             _give(places, ranges_in(shut), SHUT)
         if places == self.places:
             return False

@@ -150,6 +150,8 @@ class Talk:
                 said = self._steps.send(answer) if self._has_begun else next(self._steps)
                 self._has_begun = True
                 self._say(said)
+                if not self._asked:  # it waits for all answers, and has them
+                    self.step()
         except (StopIteration, FailedError) as end:
             log.debug("a talk with other shards is over: %r", end)
             self.close()

@@ -107,6 +107,13 @@ def encode(value: AnyValue, deadline_ms: int | None) -> bytes:
     return b"".join(frozen_pieces(freeze(value), deadline_ms))
 
 
+def maybe_strings(records: list[bytes]) -> list[bytes] | None:
+    """The values of records, if all are strings as they were set, without deadlines."""
+    if {record[:1] for record in records} != {bytes((TAG_STRING,))}:
+        return None
+    return [record[1:] for record in records]
+
+
 def decode(record: bytes) -> tuple[AnyValue, int | None]:
     """The value and the deadline (ms) of a record. Raises DamagedDataError."""
     if not record:
