@@ -8,7 +8,7 @@ local private = ...
 local HERE = private.HERE
 local getinfo, find, gsub, sub, format = debug.getinfo, string.find, string.gsub, string.sub, string.format
 local type, tostring, error = type, tostring, error
-local pcall, xpcall, select = pcall, xpcall, select
+local pcall, xpcall, select, running = pcall, xpcall, select, coroutine.running
 
 local OURS = '^' .. sub(HERE, 2) .. ':%d+: '
 local OUT_OF_MEMORY = 'not enough memory'
@@ -21,13 +21,27 @@ function private.stop(reason)
   error(reason, 0)
 end
 
+local OWN_LEVELS = 30 -- more than our own functions take around a protected call
+
+-- Whether an error of the hook would end a script. The hook is also called just before and behind one, where nothing
+-- would catch it.
+local function is_in_script()
+  if running() then return true end
+  for level = 3, OWN_LEVELS do
+    local frame = getinfo(level, 'Sf')
+    if not frame then return false end
+    if frame.func == xpcall or frame.what == 'Lua' and frame.source ~= HERE then return true end
+  end
+  return true
+end
+
 -- Called every `private.INTERVAL` instructions.
 function private.hook()
   if not stopped then
     local text, kind = private.step(private.place)
     if kind then stopped = text end
   end
-  if stopped then error(stopped, 0) end
+  if stopped and is_in_script() then error(stopped, 0) end
 end
 
 -- Which call of a series runs; the host hears of it with whatever it is asked first.

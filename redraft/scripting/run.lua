@@ -139,9 +139,11 @@ local function finished(ok, ...)
   if ok then return ... end
   local err = ...
   if type(err) ~= 'table' then return ERROR, 'ERR ' .. err end -- no memory was left, or no stack, to say where
-  local text = err.err
+  -- The table may be the script's own, and nothing of the script may run from here on.
+  local text, source, line = rawget(err, 'err'), rawget(err, 'source'), rawget(err, 'line')
   if type(text) ~= 'string' then text = type(text) == 'number' and text .. '' or 'ERR unknown error' end
-  return ERROR, text, err.source, err.line
+  if type(source) ~= 'string' or type(line) ~= 'number' then return ERROR, text end
+  return ERROR, text, source, line
 end
 
 local function split_first(key, ...)

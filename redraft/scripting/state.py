@@ -19,7 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
+from lupa.lua51 import LuaMemoryError, LuaRuntime
 
 from redraft.errors import CommandError
 from redraft.resp.reply import OK, Status
@@ -39,6 +39,8 @@ INTERVAL = 10_000
 """Instructions between two calls of the hook: a tenth of a millisecond, or much more where each joins long strings."""
 ROOM_BYTES = 256 * 1024
 """What must be free whenever a value is passed, besides the value: more than Lua may need to take it."""
+SERIES_BYTES = 256 * 1024
+"""So much memory the other calls of a series may hold while one runs."""
 
 AT_ONCE = 200
 """How many words of a script come in one call."""
@@ -193,8 +195,8 @@ class State:
         nothing where there is little room for the words.
         """
         calls, key_count, words = series
-        most_bytes = self._memory_limit // 4
-        if self._used_bytes() + sum(map(len, words)) + ROOM_BYTES > most_bytes:
+        most_bytes = self._used_bytes() + SERIES_BYTES
+        if sum(map(len, words)) > SERIES_BYTES // 2 or most_bytes + ROOM_BYTES > self._half:
             return []
         self._host, self._failure, self._protocol = host, None, 2
         self._collect_at = self._half
@@ -203,8 +205,6 @@ class State:
         except LuaMemoryError:
             self.exhausted = True
             failed = _FAILED, OUT_OF_MEMORY
-        except LuaError as error:  # it was stopped between its protected call and the border
-            failed = _FAILED, str(error).partition("\n")[0].encode("latin-1", "replace")
         self._host, self._place = None, 1
         self._runtime.set_max_memory(0)  # what has been done is answered, whatever the last call has left
         count, *answers = self._answers()

@@ -201,8 +201,9 @@ class Trial:
         assert command.run is not None
         try:
             replies = command.run(self, argvs) if len(argvs) > 1 else None
-        except CommandError as error:
-            return [error]
+        except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
+            begun = self._run.position + 1 - len(self._run.replies)  # none that has done something is executed again
+            return [self._executor.failed(command, argvs[0], error)] * begun
         if replies and isinstance(replies[-1], BaseException):
             if not isinstance(replies[-1], Exception):
                 raise replies[-1]

@@ -25,6 +25,7 @@ def fleet(monkeypatch: pytest.MonkeyPatch) -> Fleet:
     """Three nodes and four shards; the first leads the first shard, the second all others."""
     monkeypatch.setattr("redraft.node.move_parts.PART_KEYS", 10)
     monkeypatch.setattr("redraft.node.move_parts.PART_BYTES", 4000)
+    monkeypatch.setattr("redraft.node.move_parts.QUIET_FACTOR", 1)
     return fleet_of_four()
 
 

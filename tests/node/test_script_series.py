@@ -10,6 +10,7 @@ import pytest
 from redraft.node.script_calls import WritingCall
 from redraft.scripting.state import State
 from redraft.shard.entry import pack
+from support.fleet import Fleet, say
 from support.processes import as_bytes
 from support.world import Client, World
 
@@ -32,6 +33,8 @@ DEEDS = (
     "return ARGV[1] / 4",
     "return 2 ^ 70",
     "return nil",
+    "error(setmetatable({err = 'x'}, {__newindex = function() end, __index = function() return 5 end}))",
+    "error(setmetatable({}, {__index = function() error('again') end}))",
     "return {ok = 'OK', err = 'BOTH of them'}",
     "return {ok = 'fine'}",
     "KEYS[2], ARGV[2] = 'left', 'behind' return #KEYS",
@@ -159,3 +162,38 @@ def test_a_fault_of_the_node_ends_one_call_of_a_series(client: Client, monkeypat
     replies = together(client, [(*logs, 0, word) for word in "aaaxa"])
     assert "internal error" in str(replies.pop(3))
     assert replies == [1, 2, 3, 4]
+
+
+def test_a_script_that_is_stopped_fails_alone_wherever_the_hook_falls(client: Client) -> None:
+    """The hook is called after so many instructions, also of what stands around a script."""
+    stops = known(client, "for i = 1, tonumber(ARGV[1]) do end pcall(error, 'not enough memory', 0)")
+    random, innocent = Random(1), (*known(client, "return 1"), 0)
+    for _ in range(30):
+        calls = [innocent if number % 3 == 2 else (*stops, 0, random.randrange(300)) for number in range(150)]
+        replies = together(client, calls)
+        assert replies[2::3] == [1] * 50
+        assert all("not enough memory" in str(each) for each in replies[::3] + replies[1::3])
+
+
+def test_earlier_answers_leave_a_call_nearly_all_memory(client: Client) -> None:
+    client("CONFIG SET lua-memory-limit 16mb")
+    source = """local text, kept = string.rep(ARGV[1], 100000), {}
+        for i = 1, ARGV[1] == 'x' and 135 or 9 do kept[i] = text .. i end
+        return ARGV[1] == 'x' and #kept or kept"""
+    assert together(client, [(*known(client, source), 0, word) for word in "abcdx"])[-1] == 135
+
+
+@pytest.mark.parametrize("asked", [1, 2])
+def test_scripts_that_run_out_of_memory_stop_none_of_three_nodes(asked: int) -> None:
+    fleet = Fleet(lua_memory_limit=8 << 20)
+    fleet.elect(1)
+    fleet.pass_time(2000)
+    client = fleet[asked].connect()
+    client.send(pack((b"EVAL", b"redis.call('INCR', 'n') local t = {} while true do t = {t} end", b"0")) * 3)
+    fleet.settle()
+    assert ["not enough memory" in str(each) for each in client.replies()] == [True] * 3
+    for node in fleet.worlds:
+        fleet.kill(node)
+        fleet.start(node)
+        fleet.pass_time(3000)
+        assert say(fleet, fleet[node].connect(), "EVAL return(redis.call('GET','n')) 0") == [b"3"]

@@ -9,7 +9,9 @@ import pytest
 import redraft.node.families.all  # noqa: F401 - declares all commands in their order
 from sim import cluster
 
-CHANGED = (cluster.flusher, cluster.move_parts, cluster.move_carrier, cluster.slot_moves, cluster.turns)
+CHANGED = (
+    cluster.flusher, cluster.move_pace, cluster.move_parts, cluster.move_carrier, cluster.slot_moves, cluster.turns,
+)  # fmt: skip
 """The modules whose constants `sim.cluster` sets: how much is done at once."""
 
 
