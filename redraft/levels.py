@@ -13,7 +13,8 @@ clusters of several shards. Level 7 has writes that are done once only (`keyspac
 keys begin with their slots (`keyspace.image_keys`). Level 9 has shards that are not on every node (`cluster.spread`).
 Level 10 has slots that move from shard to shard (`cluster.slot_moves`). Level 11 has recoveries that put in order which
 shard owns which slots (`node.settling`), and shards that rest (`node.resting`). Level 12 has RESTORE-ASKING, and large
-values that move in portions (`node.move_parts`).
+values that move in portions (`node.move_parts`). A node that knows level 13 is told the members' incarnations when it
+joins (`node.membership`).
 """
 
 FIRST = 1
@@ -31,5 +32,6 @@ SETTLING = 11
 RESTING = 11
 ASKING = 12
 PORTIONS = 12
-NEWEST = 12
+INCARNATIONS = 13
+NEWEST = 13
 """What this version knows."""

@@ -214,16 +214,22 @@ class Members:
             return "joining" if conf.outgoing and node not in conf.outgoing else "voter"
         return "learner" if node in conf.members() else "joining"
 
+    def incarnation_of(self, node: NodeId) -> str:
+        """The incarnation by which a node is known here; empty if it is not."""
+        if node == self._node.id:
+            return self.incarnation
+        record = self._node.config.table.nodes.get(node)
+        return (record.incarnation if record is not None else "") or self.met.get(node, "")
+
     def refusal(self, peer: NodeId, incarnation: str) -> str:
         """Why a node that says who it is, and has proved to know the secret, is not listened to; empty if it is.
 
         The first time that a node is met its incarnation is kept: one that comes back with another has lost its data,
         and its votes and acknowledgements with it.
         """
-        record = self._node.config.table.nodes.get(peer)
         if self.is_gone(peer):
             return f"node {peer} {REMOVED}"
-        known = (record.incarnation if record is not None else "") or self.met.get(peer, "")
+        known = self.incarnation_of(peer)
         if not known:
             self.remember(peer, incarnation)
             self.met[peer] = incarnation

@@ -20,6 +20,7 @@ from redraft.cluster.words import change_in_words
 from redraft.commands.command import Reply
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, GroupId, NodeId, group_name
+from redraft.levels import INCARNATIONS
 from redraft.node.session import NO_REPLY, Blocked, Session
 from redraft.raft.errors import NotLeaderError, RaftError
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
@@ -126,11 +127,13 @@ class Membership:
             # behind a snapshot, and the new one may be sent all of it.
             founders = node.config.raft.first_conf.voters
             addresses = [word for each in table.nodes for word in (each, self._node.members.address(each).encode())]
-            # (Who knows one shard only is told of none. Of those that were added since it hears by the table.)
-            first_shards = table.first_shards or len(node.sides)
-            shards = [first_shards] if first_shards > 1 or table.copies else []
-            shards += [table.copies] if table.copies else []
-            return [number, node.cluster.id.encode(), [*founders], addresses, *shards]
+            told = [number, node.cluster.id.encode(), [*founders], addresses]
+            first_shards = table.first_shards or len(node.sides)  # it hears by the table of those that were added since
+            if level < INCARNATIONS:  # an older version takes no more than it knows of
+                return told + [first_shards, table.copies][: 2 if table.copies else first_shards > 1]
+            # It has no table yet, and must not take a founder that runs on an empty directory for the real one.
+            known = [word for each in table.nodes for word in (each, node.members.incarnation_of(each).encode())]
+            return [*told, first_shards, table.copies, known]
 
         return self._change(session, Admit(address, incarnation, level), lambda: True, reply, "joining")
 

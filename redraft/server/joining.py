@@ -9,6 +9,7 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import trio
 
@@ -114,18 +115,22 @@ async def _ask_once(settings: Settings, address: str, context: ssl.SSLContext | 
         incarnation = joining_incarnation(Path(settings.dir))
         proof = join_proof(settings.cluster_secret, address, incarnation)
         reply = await ask(stream, b"REDRAFT", b"JOIN", address.encode(), incarnation.encode(), proof, b"%d" % NEWEST)
-    if not isinstance(reply, list) or len(reply) not in (4, 5, 6):
+    if not isinstance(reply, list) or len(reply) < 4:
         raise GreetingError("it answers something else than a node does")
     number, cluster_id, first_voters, addresses, *rest = reply
     log.info("the cluster has taken this node in as node %d", number)
-    known = dict(zip(addresses[::2], [each.decode() for each in addresses[1::2]], strict=True))
     return NodeIdentity(
         FORMAT,
         number,
         cluster_id.decode(),
         first_voters,
-        known,
+        _by_node(addresses),
         incarnation,
         shards=rest[0] if rest else 1,
         replicas=rest[1] if len(rest) > 1 else 0,
+        incarnations=_by_node(rest[2]) if len(rest) > 2 else {},
     )
+
+
+def _by_node(words: list[Any]) -> dict[int, str]:
+    return {node: text.decode() for node, text in zip(words[::2], words[1::2], strict=True)}

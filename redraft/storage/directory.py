@@ -74,6 +74,8 @@ class NodeIdentity(msgspec.Struct, frozen=True):
     """Whether the node was taken out of its cluster, as far as it has heard: nobody counts on what it has."""
     unfinished: bool = False
     """Whether the directory is still being made of copies (`server.restoring`): it lacks what is not there yet."""
+    incarnations: dict[int, str] = {}
+    """The incarnations of the members when this node joined, as the cluster has told them."""
 
 
 class DataDirectory(LockedDirectory):
@@ -96,8 +98,9 @@ class DataDirectory(LockedDirectory):
             raise
 
     def met(self) -> dict[NodeId, str]:
-        """The incarnations of the nodes that this one has met. Raises DamagedDataError."""
-        return _read_json(self.path / "peers.json", dict[NodeId, str]) or {}
+        """The incarnations of the nodes that this one has met, or was told of. Raises DamagedDataError."""
+        told = {NodeId(node): incarnation for node, incarnation in self.identity.incarnations.items()}
+        return told | (_read_json(self.path / "peers.json", dict[NodeId, str]) or {})
 
     def remember(self, node: NodeId, incarnation: str) -> None:
         """Keep the incarnation of a node that was met. Raises StorageError."""

@@ -41,6 +41,8 @@ class JoinDial(Dial):
         number, cluster_id, first_voters, addresses, *rest = reply
         self.close()
         known = dict(zip(addresses[::2], [each.decode() for each in addresses[1::2]], strict=True))
+        if len(rest) > 2:
+            self.machine.disk.met.update(zip(rest[2][::2], [each.decode() for each in rest[2][1::2]], strict=True))
         self._done(Identity(number, cluster_id.decode(), self._incarnation, tuple(first_voters), known,
                             copies=rest[1] if len(rest) > 1 else 0))  # fmt: skip
 

@@ -270,3 +270,30 @@ def test_an_element_that_a_snapshot_passed_over_is_not_said_to_be_there_still() 
     assert any("a snapshot of" in line for line in shell.trace.lines())
     assert [str(reply)[:8] for reply in waiting] in (["UNKNOWN "], ["[b'queue"])
     shell.line("propose $F2 LLEN queue -> 0")
+
+
+def test_a_new_node_does_not_take_a_founder_on_an_empty_directory_for_the_real_one() -> None:
+    """It met that one first, and told the real one to stop for good when its volume was mounted again."""
+    shell = Shell()
+    for line in ("until leader", "bind", "run 3000"):
+        shell.line(line)
+    cluster = shell.cluster
+    founder = cluster.machines[int(shell.names["F1"])]
+    others = [number for number in cluster.machines if number != founder.number]
+    founder.kill()
+
+    def leave_the_two_alone(new: Machine) -> None:
+        for other in others:
+            cluster.cut(other, new.number)
+            cluster.cut(other, founder.number)
+        founder.wipe()
+        founder.start()
+
+    cluster.join(leave_the_two_alone)
+    cluster.run(8 * SECOND)
+    assert founder.lost is not None
+    founder.unwipe()
+    cluster.run(3 * SECOND)
+    assert founder.up, founder.why_down
+    cluster.calm()
+    cluster.settle()
