@@ -17,7 +17,7 @@ from redraft.cluster.changes import Change
 from redraft.cluster.slot_moves import RefusedError
 from redraft.cluster.table import Table
 from redraft.errors import DamagedDataError, StorageError
-from redraft.ids import CONFIG_GROUP, NodeId
+from redraft.ids import CONFIG_GROUP, GroupId, Index, NodeId
 from redraft.levels import NEWEST
 from redraft.raft.errors import RaftError
 from redraft.raft.member import RaftNode
@@ -67,6 +67,10 @@ class ConfigGroup:
         """The newest feature level that this node's version knows."""
         self.tables = [Table()]
         """All versions of the table, from the empty one on."""
+        self.added_at: dict[GroupId, Index] = {}
+        """The index of the entry that has added each shard to the table."""
+        self._applied: set[tuple[NodeId, int]] = set()
+        """The origin and the number of each proposal that was applied."""
 
     @property
     def table(self) -> Table:
@@ -74,11 +78,17 @@ class ConfigGroup:
         return self.tables[-1]
 
     def propose(self, proposal: Proposal) -> bool:
-        """Put a proposal into the log; False where this node cannot now."""
+        """Put a proposal into the log, unless it is there; False where this node cannot now.
+
+        A node that is behind asks again for what was done long ago. A second entry could undo a newer change.
+        """
         if self.raft.leader is None:
             return False
+        data = encode_proposal(proposal)
+        if (proposal.origin, proposal.number) in self._applied or data in [each.data for each in self.raft.unapplied()]:
+            return True
         try:
-            self.raft.propose(encode_proposal(proposal))
+            self.raft.propose(data)
         except RaftError as error:
             log.debug("a change of the config table has to wait: %s", error)
             return False
@@ -91,6 +101,8 @@ class ConfigGroup:
         for entry in ready.committed:
             if entry.kind is EntryKind.NORMAL:
                 decided.append(self._apply(decode_proposal(entry.data)))
+                if len(self.added_at) < len(self.table.shards):
+                    self.added_at = dict.fromkeys(self.table.shards, entry.index) | self.added_at
             elif entry.kind is EntryKind.CHANGE:
                 self.raft.apply_change(entry)
         if ready.committed:
@@ -98,6 +110,7 @@ class ConfigGroup:
         return decided
 
     def _apply(self, proposal: Proposal) -> Decided:
+        self._applied.add((proposal.origin, proposal.number))
         try:
             table = self.table.after(proposal.change)
         except RefusedError as error:

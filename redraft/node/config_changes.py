@@ -1,7 +1,7 @@
 """Changes of the config table that this node asks for: until it sees in its own copy what became of each.
 
 Any node may ask. It sends the proposal to the config group's leader, again and again until the entry is applied here: a
-change that is made already is no error, so asking twice does no harm, and no answer needs to find its way back. Where
+leader logs each proposal once only, so asking twice does no harm, and no answer needs to find its way back. Where
 it does not reach that leader it asks all that it reaches, and they pass the proposal on: when two nodes came back under
 other addresses, each may know only where the third is, which knows both.
 

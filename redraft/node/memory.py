@@ -116,6 +116,9 @@ class Lives(msgspec.Struct):
     """What the node had in each group that it was taken out of."""
     put_back: set[int] = set()
     """Of the groups in which it has forgotten something those of which the disk has an older state altogether."""
+    caught_up_to: int = 0
+    """The last index of the config group's log when the node last caught up there after it had forgotten something; 0
+    if it never did, or an older version ran then."""
 
 
 def without_left(lives: bytes) -> bytes:
@@ -213,9 +216,7 @@ class Memory:
         that has forgotten, until it has heard them. (Where the group is new to all, that takes a moment.)"""
         if not raft.is_alone and not raft.conf.is_unknown:
             lives = self._lives
-            # Who has lost a log of this group has also lost the entry of the config group by which it had begun it.
-            went_back = CONFIG_GROUP in lives.forgotten or any(CONFIG_GROUP in start.whole for start in lives.starts)
-            lives.forgotten[group] = Remembered(number=lives.number) if went_back else NEW
+            lives.forgotten[group] = Remembered(number=lives.number) if self._may_have_had(group) else NEW
             self._forgetful_ticks = 0
             raft.forget()
             self._keep_lives()
@@ -223,6 +224,15 @@ class Memory:
                 if group in groups:
                     self._hear_of_itself(peer, groups[group], raft)
             self._tell_all()
+
+    def _may_have_had(self, group: GroupId) -> bool:
+        """Whether this node may have lost a log of a group. Then it has also lost the entry of the config group that
+        added the group, and has got that again by the time at which it had caught up there."""
+        lives = self._lives
+        if CONFIG_GROUP in lives.forgotten:
+            return True
+        is_newer = 0 < lives.caught_up_to < self._node.config.added_at.get(group, 0)
+        return not is_newer and any(CONFIG_GROUP in start.whole for start in lives.starts)
 
     def let_go(self, group: GroupId, raft: RaftNode) -> None:
         """This node was taken out of a group, and is about to let go of its log. Raises StorageError."""
@@ -492,6 +502,8 @@ class Memory:
         forgotten = lives.forgotten.pop(group)
         lives.put_back.discard(int(group))
         lives.number = max(lives.number, forgotten.number)
+        if group == CONFIG_GROUP:
+            lives.caught_up_to = self._node.config.raft.last_index
         lives.starts[-1] = structs.replace(last, whole={**last.whole, int(group): lives.number})
         self._keep_lives()
         if forgotten != NEW:

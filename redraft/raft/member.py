@@ -193,6 +193,10 @@ class RaftNode:
         """The term and the index of the last durable entry."""
         return Position(self._log.known_term(self._log.stable), self._log.stable)
 
+    def unapplied(self) -> list[Entry]:
+        """The entries of the log that are not applied yet, committed or not."""
+        return self._log.entries(Index(self._applied + 1), 1 << 62) if self._applied < self.last_index else []
+
     def status(self) -> Status:
         """A summary."""
         return Status(

@@ -8,6 +8,7 @@ import hiredis
 import pytest
 
 from redraft.cluster.changes import Survive
+from redraft.cluster.config_group import encode_proposal
 from redraft.cluster.slot_moves import SplitShard
 from redraft.ids import NO_NODE, GroupId
 from redraft.node import splitting
@@ -98,6 +99,41 @@ def test_who_was_away_when_a_shard_was_made_keeps_it_going_though_another_is_gon
     fleet.pass_time(10_000)
     assert [[side.serves for side in fleet[node].node.sides] for node in (2, 3)] == [[True, True], [False, False]]
     assert say(fleet, fleet[3].connect(), *[f"GET {key}" for key in KEYS]) == [b"v"] * len(KEYS)
+
+
+def test_a_node_that_has_caught_up_after_a_restore_does_not_doubt_shards_that_are_made_later(fleet: Fleet) -> None:
+    fleet[3].born_ns = 1
+    for _ in range(2):  # at its second start its directory is a copy
+        fleet.kill(3)
+        fleet[3].born_ns += 1
+        fleet.start(3)
+        fleet.pass_time(2000)
+    client = fleet[2].connect()
+    assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
+    fleet.kill(3)
+    assert say(fleet, client, "REDRAFT SPLIT 1") == [[1]]
+    finish_without(fleet, 3)
+    fleet.kill(1)
+    fleet.start(3)
+    fleet.pass_time(10_000)
+    assert say(fleet, fleet[3].connect(), *[f"GET {key}" for key in KEYS]) == [b"v"] * len(KEYS)
+
+
+def test_a_split_that_is_asked_for_again_and_again_is_logged_once(fleet: Fleet) -> None:
+    """A node asks until it sees the entry itself, also of the next leader."""
+    fleet[3].connect().ask("REDRAFT SPLIT 1")
+    fleet.tick_all()
+    (asked,) = fleet[3].node.changes._asked.values()
+    for _ in range(2):
+        fleet[1].node.config.propose(asked.proposal)
+    finish(fleet)
+    fleet.kill(1)
+    fleet.pass_time(5000)
+    assert [fleet[node].node.config.propose(asked.proposal) for node in (2, 3)].count(True) == 1
+    fleet.settle()
+    log = fleet[2].config_log
+    logged = [each.data for each in log.entries(log.first_index(), log.last_index() + 1, 1 << 30)]
+    assert logged.count(encode_proposal(asked.proposal)) == 1
 
 
 @pytest.mark.parametrize("line", ["GET", "INCR"])
