@@ -195,7 +195,7 @@ _OPERATIONS: dict[bytes, Callable[[int, int], int]] = {b"and": and_, b"or": or_,
     "BITOP", -4, "write denyoom", since="2.6.0", keys=(2, -1, 1), access="OW update; RO access",
     summary="Combine strings bit by bit and store the result",
     complexity="O(N) where N is the number of bytes of the longest string.", syntax="operation destkey key...",
-    events="$ set|del",
+    events="$ set|del", traits="walks_values",
 )  # fmt: skip
 def bitop(context: Context, argv: list[bytes]) -> Any:
     name = argv[1].lower()

@@ -17,7 +17,17 @@ from typing import Any, NamedTuple
 from redraft.commands.events import EventRule, read
 from redraft.commands.joined import Joined
 from redraft.commands.options import block_time_at
-from redraft.commands.traits import ALWAYS_ANSWERS, BY_NODE, FOR_LEADER, MISSES, NEEDS_KEYS, NULL_TELLS, TRAITS, TRIED
+from redraft.commands.traits import (
+    ALWAYS_ANSWERS,
+    BY_NODE,
+    FOR_LEADER,
+    MISSES,
+    NEEDS_KEYS,
+    NULL_TELLS,
+    TRAITS,
+    TRIED,
+    WALKS_VALUES,
+)
 from redraft.levels import FIRST
 
 Reply = Any
@@ -172,7 +182,8 @@ class Command:
     needs_leader: bool = field(init=False)
     """Whether only the leader can execute it: data, the watching of it, and who the members are."""
     goes_alone: bool = field(init=False)
-    """Whether the router must look at each call: it is the node's own business, may wait, or runs a script."""
+    """Whether the router must look at each call: it is the node's own business, may wait, runs a script, or
+    walks through values."""
     is_light: bool = field(init=False)
     """Whether each call takes about as long as any other, and its reply is short, so that clients may wait for each
     other's. (SET is so where it has no options: it may be asked for the old value.)"""
@@ -221,7 +232,8 @@ class Command:
         self.needs_leader = self.kind is not Kind.SESSION or FOR_LEADER in self.traits
         tells = any("access" in access.flags for access in self.accesses())
         self.is_light = (self.run is not None and not self.tried) or ("fast" in self.flags and not tells)
-        self.goes_alone = self.kind is Kind.SESSION or self.blocking or self.tried or self.group == "scripting"
+        may_take_long = self.tried or self.group == "scripting" or WALKS_VALUES in self.traits
+        self.goes_alone = self.kind is Kind.SESSION or self.blocking or may_take_long
 
     def copy(self) -> Command:
         """The same declaration with counters of its own."""

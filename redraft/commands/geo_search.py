@@ -244,6 +244,7 @@ def geosearch(context: Context, argv: list[bytes]) -> Any:
     syntax="destination source from=(FROMMEMBER member|FROMLONLAT {longitude latitude}) by=(circle={BYRADIUS radius "
     "unit=(M|KM|FT|MI)}|box={BYBOX width height unit=(M|KM|FT|MI)}) order=[ASC|DESC] count=[COUNT count [ANY]] "
     "[STOREDIST]", history="7.0.0 Units may be in capitals", events="z geosearchstore|del",
+    traits="walks_values",
 )  # fmt: skip
 def geosearchstore(context: Context, argv: list[bytes]) -> Any:
     return _searched(context, argv, 3, argv[1])
@@ -288,6 +289,7 @@ _around_write = partial(
     syntax="key longitude latitude radius unit=(M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] count=[COUNT count "
     "[ANY]^6.2.0] order=[ASC|DESC] [STORE key] [STOREDIST key]", history="7.0.0 Units may be in capitals",
     deprecated="6.2.0 `GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument", events="z georadiusstore|del",
+    traits="walks_values",
 )  # fmt: skip
 def georadius(context: Context, argv: list[bytes]) -> Any:
     return _around(context, argv, by_member=False, may_store=True)
@@ -300,6 +302,7 @@ def georadius(context: Context, argv: list[bytes]) -> Any:
     "order=[ASC|DESC] [STORE key] [STOREDIST key]", history="7.0.0 Units may be in capitals",
     deprecated="6.2.0 `GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",
     events="z georadiusstore|del",
+    traits="walks_values",
 )  # fmt: skip
 def georadiusbymember(context: Context, argv: list[bytes]) -> Any:
     return _around(context, argv, by_member=True, may_store=True)

@@ -156,7 +156,7 @@ def _copied(call: Call) -> None:
     "COPY", -3, "write denyoom", group="generic", since="6.2.0", summary="Copy a key's value to another key",
     complexity="O(N) where N is the number of members of a collection, O(1) for a string.",
     keys=(1, 2, 1), access="RO access; OW update", acl="keyspace",
-    syntax="source destination [DB destination-db] [REPLACE]", events=_copied, traits="reaches_others",
+    syntax="source destination [DB destination-db] [REPLACE]", events=_copied, traits="reaches_others walks_values",
 )  # fmt: skip
 def copy(context: Context, argv: list[bytes]) -> Any:
     source, target = argv[1], argv[2]

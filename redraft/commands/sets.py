@@ -284,6 +284,7 @@ def sinter(context: Context, argv: list[bytes]) -> Any:
 @_of_many(
     "SINTERSTORE", -3, "write denyoom", since="1.0.0", summary="Store the members that all sets have",
     complexity=_SMALLEST, access="RW update; RO access", syntax="destination key...", events="s sinterstore|del",
+    traits="walks_values",
 )  # fmt: skip
 def sinterstore(context: Context, argv: list[bytes]) -> Any:
     return _store(context, argv[1], Set(_intersection(_sets(context, argv[2:])), context.keyspace.thresholds))
@@ -324,6 +325,7 @@ def sunion(context: Context, argv: list[bytes]) -> Any:
 @_of_many(
     "SUNIONSTORE", -3, "write denyoom", since="1.0.0", summary="Store the members that any of the sets has",
     complexity=_ALL_SETS, access="OW update; RO access", syntax="destination key...", events="s sunionstore|del",
+    traits="walks_values",
 )  # fmt: skip
 def sunionstore(context: Context, argv: list[bytes]) -> Any:
     return _store(context, argv[1], Set(_union(_sets(context, argv[2:])), context.keyspace.thresholds))
@@ -340,6 +342,7 @@ def sdiff(context: Context, argv: list[bytes]) -> Any:
 @_of_many(
     "SDIFFSTORE", -3, "write denyoom", since="1.0.0", summary="Store the members of the first set that no other has",
     complexity=_ALL_SETS, access="OW update; RO access", syntax="destination key...", events="s sdiffstore|del",
+    traits="walks_values",
 )  # fmt: skip
 def sdiffstore(context: Context, argv: list[bytes]) -> Any:
     sets = _sets(context, argv[2:])

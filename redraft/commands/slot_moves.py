@@ -68,7 +68,10 @@ def _known(context: Context) -> Ownership:
     return context.keyspace.ownership
 
 
-@_word("REDRAFT SEAL", 5, summary="Take slots from this shard: <move> <slots> <all slots that it began with>")
+@_word(
+    "REDRAFT SEAL", 5, traits="urgent",
+    summary="Take slots from this shard: <move> <slots> <all slots that it began with>",
+)  # fmt: skip
 def seal(context: Context, argv: list[bytes]) -> Reply:
     slots = unpack_slots(argv[3])
     context.keyspace.ownership = _owned(context, argv[4]).seal(parse.positive(argv[2]), slots)
@@ -128,7 +131,7 @@ def bring(context: Context, argv: list[bytes]) -> Reply:
 
 
 @_word(
-    "REDRAFT OWN", -7,
+    "REDRAFT OWN", -7, traits="urgent",
     summary="As BRING, with the last of the keys, behind the other shard's scripts and functions: then the slots are"
     " this shard's",
 )  # fmt: skip

@@ -162,7 +162,7 @@ _sort = partial(
 
 
 @_sort(
-    "SORT", -2, "write denyoom movablekeys", since="1.0.0",
+    "SORT", -2, "write denyoom movablekeys", since="1.0.0", traits="walks_values",
     find_keys=KeywordFinder((b"STORE",), 2, others=(b"by", b"get"), anywhere=True),
     access=f"RO access; {_PATTERNS}; OW update: behind `STORE`, which may stand anywhere",
     summary="Sort the elements of a list, a set or a sorted set, and perhaps store them",

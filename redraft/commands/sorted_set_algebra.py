@@ -201,7 +201,7 @@ def zunion(context: Context, argv: list[bytes]) -> Any:
 @_store(
     "ZUNIONSTORE", since="2.0.0", complexity=_UNION, summary="Store the members that any of the sorted sets has",
     syntax="destination numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX)]",
-    events="z zunionstore|del",
+    events="z zunionstore|del", traits="walks_values",
 )  # fmt: skip
 def zunionstore(context: Context, argv: list[bytes]) -> Any:
     return _stored(context, argv, _union(_parsed(context, argv, 2, _AGGREGATED)))
@@ -219,7 +219,7 @@ def zinter(context: Context, argv: list[bytes]) -> Any:
 @_store(
     "ZINTERSTORE", since="2.0.0", complexity=_INTERSECTION, summary="Store the members that all sorted sets have",
     syntax="destination numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX)]",
-    events="z zinterstore|del",
+    events="z zinterstore|del", traits="walks_values",
 )  # fmt: skip
 def zinterstore(context: Context, argv: list[bytes]) -> Any:
     return _stored(context, argv, _intersection(_parsed(context, argv, 2, _AGGREGATED)))
@@ -248,7 +248,7 @@ def zdiff(context: Context, argv: list[bytes]) -> Any:
 @_store(
     "ZDIFFSTORE", since="6.2.0", complexity=_DIFFERENCE,
     summary="Store the members of the first sorted set that no other has", syntax="destination numkeys key...",
-    events="z zdiffstore|del",
+    events="z zdiffstore|del", traits="walks_values",
 )  # fmt: skip
 def zdiffstore(context: Context, argv: list[bytes]) -> Any:
     return _stored(context, argv, _difference(_parsed(context, argv, 2, frozenset())))

@@ -216,6 +216,7 @@ def zrevrangebylex(context: Context, argv: list[bytes]) -> Any:
     "ZRANGESTORE", -5, "write denyoom", since="6.2.0", summary="Store the members in a range in another sorted set",
     complexity=_RANGE, keys=(1, 2, 1), access="OW update; RO access",
     syntax="dst src min max sortby=[BYSCORE|BYLEX] [REV] [LIMIT {offset count}]", events="z zrangestore|del",
+    traits="walks_values",
 )  # fmt: skip
 def zrangestore(context: Context, argv: list[bytes]) -> Any:
     pairs = list(_Query(argv, 2, scores_allowed=False).pairs(context))

@@ -20,6 +20,8 @@ FROM_NODES = "from_nodes"
 DURING_PAUSE = "during_pause"
 PAUSES_WITH_WRITES = "pauses_with_writes"
 WALKS_KEYS = "walks_keys"
+WALKS_VALUES = "walks_values"
+URGENT = "urgent"
 NAMES_WAITER = "names_waiter"
 BY_NODE = "by_node"
 WHILE_SUBSCRIBED = "while_subscribed"
@@ -58,6 +60,9 @@ TRAITS = {
     DURING_PAUSE: "CLIENT PAUSE does not put it off.",
     PAUSES_WITH_WRITES: "CLIENT PAUSE … WRITE puts it off, though it changes no data (Redis: CMD_MAY_REPLICATE).",
     WALKS_KEYS: "A read that looks at keys which it does not name, and passes by those that are due.",
+    WALKS_VALUES: "A write that may go through all that its keys hold, so that its last calls say nothing about how"
+    " long the next one takes.",
+    URGENT: "A word of the log that clients wait for: it is proposed at once, without waiting for other writes.",
     BY_NODE: "The node executes it though it writes: what it writes, the node asks for itself, as a client.",
     WHILE_SUBSCRIBED: "A client that listens to channels by RESP2 may call it: it can tell the replies from messages.",
     TRIED: "What it does is not known before it was executed: the leader does so on trial, and what it wrote is logged"

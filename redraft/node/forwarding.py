@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from redraft.commands import errors
 from redraft.commands.blocking_pops import asked_again
 from redraft.commands.command import Command
-from redraft.commands.traits import MAY_WAIT
+from redraft.commands.traits import MAY_WAIT, URGENT
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Term
 from redraft.node.blocking import FOLLOW_MS, TOKEN_BITS, Asked
@@ -567,6 +567,7 @@ def add_internal(node: Writes, session: Session, commands: Iterable[list[bytes]]
             session.reply(CommandError(node.room.refusal))
         else:
             node.shard.add_write(session.segment_for(batch), command, argv, 0)
+            batch.is_urgent |= URGENT in command.traits
 
 
 def may_wait(command: Command, argv: list[bytes]) -> bool:

@@ -38,6 +38,7 @@ from redraft.node.permission import Permission
 from redraft.node.session import Session
 from redraft.node.slot_map import slots_by_log
 from redraft.node.split import Queued
+from redraft.node.turns import LOOK_NS, walk_ns
 from redraft.slots import key_slot
 
 if TYPE_CHECKING:
@@ -118,12 +119,14 @@ class Resolver:
             session.last_command = command
             node.admission.admit(session, command, argv)
         except CommandError as error:
-            return Resolved(Where.REFUSED, None, error)
+            return Resolved(Where.REFUSED, None, error.with_traceback(None))  # whose frames would hold it in a cycle
         if command.handler is None:  # a container named without a sub-command
             return Resolved(Where.REFUSED, command, errors.wrong_arity(command.name))
         if node.pause.puts_off(command, session):
             return Resolved(Where.PAUSED, command)
         if session.segments and _follows_replies(session, command, argv):
+            return LATER
+        if session.segments and walk_ns(node.shard.keyspace, session.database, command, argv) >= LOOK_NS:
             return LATER
         if permission is not None or node.loading:
             return Resolved(Where.HERE, command)

@@ -26,7 +26,7 @@ from redraft.errors import CommandError
 from redraft.node.permission import LEADER, Permission
 from redraft.node.resolver import Resolved, Where
 from redraft.node.session import NO_REPLY, Session
-from redraft.node.turns import FIRST_READS
+from redraft.node.turns import walk_ns
 from redraft.resp.encoder import encode, encode_all
 from redraft.resp.reply import QUEUED
 from redraft.shard.batch import Batch
@@ -269,7 +269,7 @@ class Router:
     def _read_run(self, session: Session, command: Command, commands: list[list[bytes]]) -> None:
         """Execute a run of reads, as far as the session's turn goes."""
         node, database = self._node, session.database
-        position, look = 0, FIRST_READS
+        position, look = 0, node.turns.next_look(command)
         while position < len(commands):
             if position:
                 if self._close_if_owed_too_much(session):
@@ -278,10 +278,10 @@ class Router:
                     session.backlog.extend(commands[position:])
                     node.turns.rest(session)
                     return
-            run = commands[position : position + look]
+            run, began_ns = commands[position : position + look], node.clock.monotonic_ns()
             session.out.append(encode_all(node.shard.read(session, command, run, database), session.protocol))
             position += look
-            look = node.turns.next_look(command)
+            look = node.turns.look_after(look, began_ns)
 
     def _close_if_owed_too_much(self, session: Session) -> bool:
         """Close a session whose replies of this tick alone are over client-output-buffer-limit; whether so. What a
@@ -327,13 +327,6 @@ class Router:
         node = self._node
         node.busy.caller = session.id
         where, command, error = found
-        if where is Where.IGNORED:
-            return True
-        if where is Where.LATER:
-            return False
-        if where is Where.PAUSED:
-            node.pause.put_off(session)
-            return False
         if error is not None:
             if command is None and argv[0].lower() in HTTP:
                 self._refuse_http(session)
@@ -341,7 +334,11 @@ class Router:
             node.statistics.errors.count(error.text)
             session.reply(self.refused(session, argv, error))
             return True
-        assert command is not None
+        if command is None:
+            return where is Where.IGNORED  # else it comes later
+        if where is Where.PAUSED:
+            node.pause.put_off(session)
+            return False
         if session.multi is not None and NOT_QUEUED not in command.traits:
             session.queue(command, argv)
             session.reply(QUEUED)
@@ -406,7 +403,7 @@ class Router:
             node.shard.add_tried(session.taker_of(batch), command, [argv], session.database)
         else:
             node.shard.add_write(session.taker_of(batch), command, argv, session.database)
-        node.turns.charge(command)
+        node.turns.charge(command, walk_ns(node.shard.keyspace, session.database, command, argv))
         if node.watches.watchers:
             node.watches.on_batched(command, argv, session.database, batch)
 

@@ -7,7 +7,9 @@ following tick gives it another turn, as it does to every other client that rest
 
 A turn is measured between commands, since a command is executed as a whole. A write is executed later, with the entry
 that holds it. So it is charged with what its command has taken on average: a client that pipelines writes of a
-millisecond has five of them in an entry, not a thousand.
+millisecond has five of them in an entry, not a thousand. The average says nothing of a write that walks through its
+values (SORT, SUNIONSTORE): that is charged by their sizes, and one of large values waits until its client's earlier
+writes are done. Nor does it of reads that Redis does not call fast: the first of a run is timed by itself.
 
 The parser takes all that it is given, so it is given a piece at a time: a large one where hiredis parses it, a small
 one of inline commands, of which there may be one in every two bytes, and before AUTH.
@@ -23,6 +25,9 @@ from collections.abc import Callable
 
 from redraft.clock import Clock
 from redraft.commands.command import Command
+from redraft.commands.traits import WALKS_VALUES
+from redraft.errors import CommandError
+from redraft.keyspace.keyspace import Keyspace
 from redraft.node.desk import Desk
 from redraft.node.session import Session
 from redraft.often import Often
@@ -36,9 +41,10 @@ ROUND_NS = 20_000_000
 """How much of a tick the clients have together that rested after their last turn."""
 LOOK_NS = 500_000
 """How long reads go on between two looks at the turn."""
-FIRST_READS = 8
 MOST_READS_A_LOOK = 64
-"""How many they are: of the first look, before anybody knows how long these take, and at most."""
+"""How many reads that are at most."""
+MEMBER_NS = 500
+"""About how long a command takes for each member that it walks through; for a byte of a string it takes 1 ns."""
 PIECE_BYTES = 64 * 1024
 """What is parsed in one go of a chunk that begins with an array: some thousand commands."""
 SLOW_PIECE_BYTES = 4 * 1024
@@ -48,6 +54,17 @@ UNAUTHENTICATED_BYTES = 1024 * 1024
 ARRAY = ord("*")
 SMALL_CHUNK_BYTES = 16 * 1024
 """A chunk of commands up to this size is parsed at once: what an ordinary read from a socket brings."""
+
+
+def walk_ns(keyspace: Keyspace, database: int, command: Command, argv: list[bytes]) -> int:
+    """About how long a write takes that walks through its values, as they are now; 0 for any other command."""
+    if WALKS_VALUES not in command.traits or (db := keyspace.maybe_database(database)) is None:
+        return 0
+    try:
+        values = [db.peek(argv[position]) for position in command.key_positions(argv)]
+    except CommandError:
+        return 0  # it will be refused
+    return sum([len(each) * (1 if isinstance(each, bytes | bytearray) else MEMBER_NS) for each in values if each])
 
 
 class Turns:
@@ -78,10 +95,10 @@ class Turns:
         """Whether the session that is looked at has had its turn."""
         return self._clock.monotonic_ns() >= self._ends_ns
 
-    def charge(self, command: Command, count: int = 1) -> None:
-        """Writes of the session will be executed with their entry; what they may take is taken off its turn."""
-        if command.calls:
-            self._ends_ns -= command.nanoseconds * count // command.calls
+    def charge(self, command: Command, least_ns: int = 0) -> None:
+        """A write of the session will be executed with its entry; what it may take is taken off its turn."""
+        mean_ns = command.nanoseconds // (command.calls or 1)
+        self._ends_ns -= mean_ns if mean_ns > least_ns else least_ns
 
     @staticmethod
     def most(command: Command) -> int:
@@ -93,7 +110,13 @@ class Turns:
     @staticmethod
     def next_look(command: Command) -> int:
         """How many reads of a command may be executed before the next look at the turn, by what it has taken so far."""
+        if "fast" not in command.flags:
+            return 1
         return max(1, min(MOST_READS_A_LOOK, LOOK_NS * command.calls // (command.nanoseconds or 1)))
+
+    def look_after(self, reads: int, began_ns: int) -> int:
+        """As `next_look`, by what the last reads of the same run have taken."""
+        return max(1, min(MOST_READS_A_LOOK, LOOK_NS * reads // (self._clock.monotonic_ns() - began_ns + 1)))
 
     def rest(self, session: Session) -> None:
         """A session has had its turn: it goes on in the next tick."""

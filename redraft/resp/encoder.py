@@ -53,6 +53,8 @@ def encode(value: Any, protocol: int) -> bytes:
         return _SMALL_INTS[value] if 0 <= value < 1024 else b":%d\r\n" % value
     if value is None:
         return _NULL[protocol]
+    if kind is CommandError:
+        return _encode_error(value)
     out: list[bytes] = []
     encode_into(out, value, protocol)
     return b"".join(out)
@@ -142,8 +144,11 @@ def _status(out: list[bytes], value: Status, protocol: int) -> None:
 
 
 def _error(out: list[bytes], value: CommandError, protocol: int) -> None:
-    text = value.text.replace("\r", " ").replace("\n", " ")
-    out.append(b"-%b\r\n" % text.encode("latin-1", "replace"))
+    out.append(_encode_error(value))
+
+
+def _encode_error(error: CommandError) -> bytes:
+    return b"-%b\r\n" % error.text.replace("\r", " ").replace("\n", " ").encode("latin-1", "replace")
 
 
 def _nil_array(out: list[bytes], value: NilArray, protocol: int) -> None:

@@ -187,6 +187,8 @@ class Reactor:
             self._end_pauses(started_ns)
         # What came in meanwhile may share the entry and the fsync of what came in first.
         while node.has_writes() and not self._persisting:
+            if node.switch is not None and True in [side.shard.batch.is_urgent for side in node.visited]:
+                break
             expects = True in [side.shard.expects_more() for side in node.visited]
             if time.monotonic_ns() - started_ns >= (EXPECT_NS if expects else GATHER_NS):
                 break

@@ -115,6 +115,7 @@ class Batch:
         "expiring",
         "fragments",
         "index",
+        "is_urgent",
         "items",
         "joined",
         "joined_calls",
@@ -147,6 +148,8 @@ class Batch:
         self.index: Index | None = None
         self.term: Term | None = None
         self.applied = False
+        self.is_urgent = False
+        """Whether it waits neither for more writes nor for the entry under way."""
         self.tried: list[Tried] = []
         """The items that must be tried before the batch can be logged."""
         self.expiring: list[Expiring] = []

@@ -346,7 +346,7 @@ class Executor:
             error = CommandError(INTERNAL_ERROR)
         if self.counts_calls:
             self.count_failure(command, error)
-        return error
+        return error.with_traceback(None)  # whose frames would hold it in a cycle
 
     def count_failure(self, command: Command, error: CommandError) -> None:
         """A command that is counted has answered an error."""

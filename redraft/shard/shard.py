@@ -273,12 +273,12 @@ class Shard:
 
     def may_propose(self) -> bool:
         """Whether `propose` would make an entry of the open batch: it holds something, and no other is under way, or
-        few are and it is full (and has no script, which must see what they do)."""
+        few are and it is full or urgent (and has no script, which must see what they do)."""
         if not self._in_flight:
             return bool(self.batch.items or (self._closed and self._closed[0].tried))
         if self.batch.tried:
             return False
-        return len(self._in_flight) < MOST_IN_FLIGHT and self.batch.logged_bytes >= FULL_BYTES
+        return len(self._in_flight) < MOST_IN_FLIGHT and (self.batch.logged_bytes >= FULL_BYTES or self.batch.is_urgent)
 
     def expects_more(self) -> bool:
         """Whether the open batch should wait a moment, since those who were answered last have not all sent more; only

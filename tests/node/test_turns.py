@@ -97,6 +97,24 @@ def test_writes_count_by_what_their_command_takes(world: World) -> None:
     assert client("DBSIZE") == 51
 
 
+@pytest.mark.parametrize("line", ["SORT s LIMIT 0 1", "SUNIONSTORE d s", "ZUNIONSTORE d 1 s", "COPY s d REPLACE"])
+def test_writes_that_walk_through_large_values_have_a_tick_each(world: World, client: Client, line: str) -> None:
+    client.pipeline(*[line] * 100)  # so far the command has taken no time
+    client("SADD", "s", *range(2000))
+    client.ask(*[line] * 5)
+    for _ in range(5):
+        world.tick()
+        assert len(client.replies()) == 1
+
+
+def test_a_read_that_was_quick_so_far_is_timed_by_itself(world: World, client: Client) -> None:
+    client.pipeline(*["SMEMBERS s"] * 100)
+    world.clock.look_ns = TURN_NS
+    client.ask(*["SMEMBERS s"] * 50)
+    world.tick()
+    assert len(client.replies()) == 1
+
+
 def test_a_protocol_error_is_told_behind_all_that_was_sent_before(busy: World) -> None:
     client = busy.connect()
     client.send(PING * 500 + b"*1\r\n+PING\r\n" + PING * 100_000)

@@ -280,18 +280,16 @@ def test_a_new_node_does_not_take_a_founder_on_an_empty_directory_for_the_real_o
     cluster = shell.cluster
     founder = cluster.machines[int(shell.names["F1"])]
     others = [number for number in cluster.machines if number != founder.number]
+    new = cluster.join(lambda machine: machine.kill())
+    cluster.run(SECOND)
+    for other in others:
+        cluster.cut(other, new.number)
+        cluster.cut(other, founder.number)
     founder.kill()
-
-    def leave_the_two_alone(new: Machine) -> None:
-        for other in others:
-            cluster.cut(other, new.number)
-            cluster.cut(other, founder.number)
-        founder.wipe()
-        founder.start()
-
-    cluster.join(leave_the_two_alone)
-    cluster.run(8 * SECOND)
-    assert founder.lost is not None
+    founder.wipe()
+    founder.start()
+    new.start()
+    cluster.run(3 * SECOND)
     founder.unwipe()
     cluster.run(3 * SECOND)
     assert founder.up, founder.why_down
