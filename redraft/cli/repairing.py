@@ -39,7 +39,7 @@ from redraft.storage.stopped import StoppedDirectory
 from redraft.values import codec
 
 BATCH_BYTES = 4 << 20
-OTHER_FILES = ("peers.json", "starts.json")
+OTHER_FILES = ("peers.json",)
 
 
 class Found(NamedTuple):

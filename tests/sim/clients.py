@@ -10,7 +10,7 @@ What an error tells is as in
 
 * CLUSTERDOWN, LOADING and the like: it was not executed (nor was a command of a newer version, see `support.newer`,
   which is refused until all nodes know it);
-* OOM: nor was it, where memory is full;
+* OOM, MISCONF: nor was it, where memory or most disks are full;
 * UNBLOCKED: a wait was ended, and has taken nothing;
 * UNKNOWN, a broken connection, no answer in time: it may have been executed, now or later;
 * any other is a violation.
@@ -52,7 +52,7 @@ PATIENCE_NS = 8 * SECOND
 NOT_EXECUTED = (
     "CLUSTERDOWN", "LOADING", "MOVED", "EXECABORT", "TRYAGAIN", "UNBLOCKED", "ERR unknown command 'SETNEWER'",
     "ERR 'setnewer' needs feature level", "ERR 'eval' needs feature level", "ERR 'redraft|once' needs feature level",
-    "OOM", "ERR Script attempted to access a non local key",
+    "OOM", "MISCONF", "ERR Script attempted to access a non local key",
 )  # fmt: skip
 RUSH_NS = 10 * MS
 THINKS_NS = 2 * SECOND
@@ -409,6 +409,8 @@ class Client:
         reply = replies[-1]
         error = next((each for each in (reply, *replies) if isinstance(each, ReplyError)), None)
         self._clients.answers += 1
+        if isinstance(reply, list) and any(str(each).startswith("MISCONF") for each in reply):
+            self._clients.doubted.add(self._key)  # a script has found no room, and the rest of its transaction is done
         if error is None:
             now_ns = self._cluster.events.now_ns
             actions = self._take_actions()

@@ -323,6 +323,10 @@ class Cluster:
             for machine in there
         )
 
+    def takes_writes(self) -> bool:
+        """Whether no member refuses writes for want of room on disks."""
+        return not any(side.room.lacks_disk for machine in self._running_members() for side in machine.node.sides)
+
     def settle(self, within_ns: int = 60 * SECOND) -> None:
         """With no fault left: wait until the nodes are of one mind, and compare their bytes."""
         # What a move leaves behind is deleted a few keys at a time.

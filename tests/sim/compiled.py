@@ -48,6 +48,7 @@ UNCOMPILED = frozenset(
         "redraft/node/script_calls.py",  # inherits from several classes
         "tests/sim/mutations.py",
         "tests/sim/compiled.py",
+        "tests/sim/full_disks.py",  # inherits from a class that is not compiled
         "tests/sim/shell.py",
         "tests/sim/page.py",
         "tests/sim/chaos.py",  # inherits from several classes

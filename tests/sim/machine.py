@@ -44,6 +44,7 @@ from sim.clocks import SimClock
 from sim.dials import SECRET
 from sim.disk import Disk, SimShardStorage
 from sim.events import MS, Events
+from sim.full_disks import DiskSpace
 from sim.links import LinkKeeper
 from sim.pulses import PulseKeeper
 from sim.snapshots import SnapshotReceiver
@@ -126,6 +127,7 @@ class Machine:
         """What it had before it was wiped: what was promised is there."""
         self.clock = SimClock(self.events, 0, 0)
         self.speeds = Speeds()
+        self.space = DiskSpace()
         self.settings: dict[str, Any] = {}
         """Its own, which differ from the cluster's."""
         self.reads_anything = False
@@ -242,6 +244,7 @@ class Machine:
             shards = {group: Stored(storage.load(), storage) for group, storage in self.storages.items()}
             random = Random(self.random.getrandbits(64))
             node = self.node = new_node(settings, self.clock, random, commands_of(self.level))
+            node.process = self.space
             node.peers = WatchedPeers(self)
             node.cluster = ClusterName(identity.cluster_id, SECRET)
             node.door.introduction = Introduction(f"{self.number}/{self.life}")

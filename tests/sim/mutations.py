@@ -280,6 +280,9 @@ MUTATIONS = (
         ("shard/trial.py", "executor.begin(entry.EntryHeader(time_ms, seed))",
          "executor.begin(entry.EntryHeader(time_ms, seed + 1))"),
     )),
+    Mutation("blind-writes-unseen", "a script does not see what an earlier one of its batch has set", (
+        ("shard/trial.py", "        for effect in self._blind:\n", "        for effect in self._blind[:0]:\n"),
+    )),
     Mutation("effects-cut-short", "only the first write of a script is logged", (
         ("shard/effects.py", "        for effect in writes:\n", "        for effect in writes[:1]:\n"),
         ("shard/effects.py", "count += len(writes) + 2", "count += 3"),

@@ -18,6 +18,7 @@ from sim.clients import Clients
 from sim.cluster import Cluster
 from sim.events import MS, SECOND
 from sim.expiry import Expiry
+from sim.full_disks import FullDisks
 from sim.hoards import Hoards
 from sim.replica_chaos import ReplicaChaos
 from sim.silences import Silences
@@ -33,6 +34,8 @@ SILENT = 0.4
 """In how many runs no client asks anything for a while, now and then."""
 SINGING = 0.6
 """In how many runs clients ask in step, now and then."""
+FILLING = 0.2
+"""In how many runs disks are nearly full, now and then."""
 MOVING = 0.85
 """In how many runs of several shards slots are moved."""
 DIVIDING = 0.1
@@ -115,9 +118,11 @@ class Run:
             rare_flushes=random.choice((0.0, 0.0, 0.5)), small_pieces=random.random() < 0.4,
             shards=shards, copies=copies,
         )  # fmt: skip
-        self.moves: list[ReplicaChaos | SlotChaos | Hoards] = [ReplicaChaos(self.cluster)] if copies else []
+        self.moves: list[ReplicaChaos | SlotChaos | Hoards | FullDisks] = [ReplicaChaos(self.cluster)] if copies else []
         if Random(f"{seed}/slots").random() < (MOVING if shards > 1 else DIVIDING):
             self.moves += [SlotChaos(self.cluster), Hoards(self.cluster)]
+        if Random(f"{seed}/filling").random() < FILLING:
+            self.moves.append(FullDisks(self.cluster))
         self.cluster.invariants.leases_hold = not beyond_drift
         self.cluster.invariants.acknowledged_is_durable = not beyond_disks
         pause_ns = random.choice((100, 400, 800)) * MS
@@ -181,6 +186,7 @@ class Run:
             for machine in cluster.up():
                 Asking(cluster, machine, ("CONFIG", "SET", "maxmemory", 0))
         cluster.settle(SETTLE_NS)
+        cluster.run_until(cluster.takes_writes, SETTLE_NS, "writes are refused though all disks have room")
         if chaos.checks_time and chaos.wrong_clocks:
             cluster.run_until(chaos.leads_by_a_right_clock, SETTLE_NS, "a node whose wall clock is wrong leads")
         cluster.run_until(cluster.invariants.nobody_waits, SETTLE_NS, "a wait outlives its client")

@@ -24,7 +24,7 @@ from linearizability.history import NEVER_NS, UNKNOWN, Operation
 
 from redraft.shard.entry import pack
 from sim.any_commands import DATABASES, FIRST_FREE, any_command, any_wait
-from sim.clients import KEYS_OF_A_KIND, NOT_EXECUTED, as_word, result_of
+from sim.clients import CALL, KEYS_OF_A_KIND, NOT_EXECUTED, as_word, result_of
 from sim.events import MS, SECOND
 from sim.wires import CLIENTS, Connection
 from support.processes import NOTHING, ReplyError
@@ -37,6 +37,8 @@ PATIENCE_NS = 15 * SECOND
 MOST_UNANSWERED = 40
 AT_ONCE = (b"EXEC", b"DISCARD", b"MULTI", b"WATCH", b"QUIT", b"RESET")
 """What MULTI does not queue."""
+KINDS = ("register", "register", "counter", "hash", "set", "expiring", "queue")
+"""The kinds of keys whose histories are checked."""
 QUEUED = b"QUEUED"
 WORDS_OF_THE_LOG = (b"REAP", b"UNBLOCK", b"DATABASES", b"WAITER", b"THRESHOLDS")
 
@@ -148,6 +150,8 @@ class Stream:
         drawn = random.random()
         if not self._facts.sure and drawn < 0.3:
             return [self._plain(b"RESET")]
+        if drawn < 0.03 and not self._database:
+            return self._series()
         if drawn < 0.35 and not self._database:
             return [self._modelled()]
         if drawn < 0.55:
@@ -195,9 +199,15 @@ class Stream:
         )  # fmt: skip
         return self._plain(*argv)
 
-    def _modelled(self) -> Sent:
+    def _series(self) -> list[Sent]:
+        """Calls of one script in a row, most of them with equally many words."""
+        kind = self._random.choice(KINDS)
+        calls = sorted([self._modelled(kind) for _ in range(6)], key=lambda each: -len(each.argv))
+        return [each._replace(argv=(b"EVAL", CALL.encode(), b"1", each.argv[1], *each.argv)) for each in calls]
+
+    def _modelled(self, kind: str = "") -> Sent:
         random, clients = self._random, self._clients
-        kind = random.choice(("register", "register", "counter", "hash", "set", "expiring", "queue"))
+        kind = kind or random.choice(KINDS)
         key = f"{kind}:{clients.generation()}:{random.randrange(KEYS_OF_A_KIND)}"
         value = clients.value(random)
         actions: dict[str, tuple[tuple[tuple[Any, ...], tuple[Any, ...]], ...]] = {

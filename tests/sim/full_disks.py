@@ -1,0 +1,60 @@
+"""Disks that something else fills, by turns: nodes refuse writes that need room while most are nearly full, flush at
+once, and keep no log for late followers (`redraft.node.disk_watch`). When there is room again, they refuse nothing.
+
+A disk that takes nothing at all is a fault of `sim.chaos`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from redraft.node.process_facts import NoProcess
+from sim.events import SECOND
+
+if TYPE_CHECKING:
+    from sim.cluster import Cluster
+
+DISK_BYTES = 1 << 40
+FEW_BYTES = (0, 50 << 20)
+"""What is free on a disk that is nearly full: too little for a flush, or enough."""
+MEAN_NS = 8 * SECOND
+
+
+class DiskSpace(NoProcess):
+    """What the processes of one machine see of its disk."""
+
+    def __init__(self) -> None:
+        self.free_bytes = DISK_BYTES
+
+    def disk_size(self) -> tuple[int, int]:
+        """How many bytes are free, and how many there are."""
+        return self.free_bytes, DISK_BYTES
+
+
+class FullDisks:
+    """Fills the disks of one run, and makes room on them."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._random = cluster.random("full disks")
+        self._stopped = False
+
+    def start(self) -> None:
+        """Have the next change some time from now."""
+        self._cluster.events.after(int(self._random.expovariate(1.0) * MEAN_NS), self._change)
+
+    def stop(self) -> None:
+        """Make room everywhere, for good."""
+        self._stopped = True
+        self._fill(0.0)
+
+    def _change(self, _: object) -> None:
+        if not self._stopped:
+            self._fill(self._random.choice((0.0, 0.0, 0.4, 0.8)))
+            self.start()
+
+    def _fill(self, share: float) -> None:
+        full = [number for number in self._cluster.machines if self._random.random() < share]
+        for number, machine in self._cluster.machines.items():
+            machine.space.free_bytes = self._random.choice(FEW_BYTES) if number in full else DISK_BYTES
+        self._cluster.tell(None, f"the disks of {full} are nearly full")
