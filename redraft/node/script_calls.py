@@ -40,6 +40,9 @@ class Rules(Protocol):
     def find(self, argv: list[bytes]) -> Command:
         """The command that a script calls. Raises CommandError."""
 
+    def look_up(self, argv: list[bytes]) -> Command:
+        """The command that a script names, whether or not it may call it so. Raises CommandError."""
+
     def answer(self, command: Command, argv: list[bytes]) -> Any:
         """Execute a command of the session or the node; its reply."""
 
@@ -97,10 +100,9 @@ class Call:
     def may_call(self, argv: list[bytes]) -> bool:
         """There is one user, who may call everything."""
         try:
-            self._scripts.find(argv)
+            self._scripts.look_up(argv)
         except CommandError as error:
-            if error.text != NOT_ALLOWED:
-                raise CommandError("ERR Invalid command passed to redis.acl_check_cmd()") from error
+            raise CommandError("ERR Invalid command passed to redis.acl_check_cmd()") from error
         return True
 
     def set_repl(self, flags: int) -> None:
@@ -195,7 +197,7 @@ class ReadingCall(Call):
     def call(self, argv: list[bytes]) -> Any:
         """`redis.call`."""
         command = self._scripts.find(argv)
-        if command.kind is Kind.DATA_WRITE or "pubsub" in command.flags:
+        if command.kind is Kind.DATA_WRITE or ("pubsub" in command.flags and IN_PLACE in command.traits):
             raise CommandError(READ_ONLY)
         if command.kind is Kind.DATA_READ:
             assert command.handler is not None

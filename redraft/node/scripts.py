@@ -284,15 +284,17 @@ class Scripts:
                 name: known.get(code) or self._interpreter.load(code, Call(self))
                 for name, code in sorted(library.functions.items())
             }
-            self._functions = {
+            exact = {
                 function.name: (each, function) for each in self._libraries.values() for function in each.functions
             }
+            # Older versions have loaded functions whose names differ by case alone: each is found as it is written.
+            self._functions = {name.lower(): found for name, found in exact.items()} | exact
             self._functions_of = library.functions
         return list(self._libraries.values())
 
     def _function(self, library: Library, name: bytes) -> tuple[Functions, Function]:
         self.libraries(library)
-        found = self._functions.get(name.decode("latin-1"))
+        found = self._functions.get(name.decode("latin-1")) or self._functions.get(name.lower().decode("latin-1"))
         if found is None:
             raise CommandError("ERR Function not found")
         return found
@@ -303,10 +305,7 @@ class Scripts:
         others = {each.name: each for each in self.libraries(trial.keyspace.library)}
         if others.pop(loaded.name, None) is not None and not replaces:
             raise CommandError(f"ERR Library '{loaded.name}' already exists")
-        taken = {function.name for each in others.values() for function in each.functions}
-        for function in loaded.functions:
-            if function.name in taken:
-                raise CommandError(f"ERR Function {function.name} already exists")
+        _check_names(loaded, others)
         trial.record([b"REDRAFT", b"FUNCTIONS", loaded.name.encode("latin-1"), code])
         return loaded.name
 
@@ -318,10 +317,8 @@ class Scripts:
             if library.name in held and not replaces:
                 raise CommandError(f"ERR Library {library.name} already exists")
             held[library.name] = library
-        names = [function.name for library in held.values() for function in library.functions]
-        if len(set(names)) < len(names):
-            twice = next(name for name in names if names.count(name) > 1)
-            raise CommandError(f"ERR Function {twice} already exists")
+        for library in loaded:
+            _check_names(library, held)
         if flushes and trial.keyspace.library.functions:
             gone = [name.encode("latin-1") for name in trial.keyspace.library.functions]
             trial.record([b"REDRAFT", b"UNLOAD", *gone])
@@ -333,12 +330,12 @@ class Scripts:
     def find(self, argv: list[bytes]) -> Command:
         """The command that a script calls. Raises CommandError."""
         if self.check_keys is not None:
-            self.check_keys(self._look_up(argv), argv)
+            self.check_keys(self.look_up(argv), argv)
         call = argv[0], len(argv)
         command = self._callable.get(call)
         if command is not None:
             return command
-        command = self._look_up(argv)
+        command = self.look_up(argv)
         if not command.accepts(len(argv)):
             raise CommandError(WRONG_ARITY)
         if "noscript" in command.flags and not (self.calls_admin and command.flags >= ADMIN):
@@ -353,7 +350,8 @@ class Scripts:
             self._callable[call] = command
         return command
 
-    def _look_up(self, argv: list[bytes]) -> Command:
+    def look_up(self, argv: list[bytes]) -> Command:
+        """The command that a script names, whether or not it may call it so. Raises CommandError."""
         command = self._node.table.maybe_get(argv[0])
         if command is not None and command.subcommands and len(argv) > 1:
             command = command.subcommands.get(argv[1].lower())
@@ -416,6 +414,14 @@ def _maybe_series(argvs: list[list[bytes]]) -> Series | None:
         words += argv[3:]
         calls += 1
     return Series(calls, _FEW[keys], words) if calls > 1 and 3 + _FEW.get(keys, MANY) <= size else None
+
+
+def _check_names(library: Functions, held: dict[str, Functions]) -> None:
+    """Refuse a library if another has one of its functions' names, in whatever case. Raises CommandError."""
+    taken = {each.name.lower() for name, other in held.items() if name != library.name for each in other.functions}
+    for function in library.functions:
+        if function.name.lower() in taken:
+            raise CommandError(f"ERR Function {function.name} already exists")
 
 
 def _would_wait(argv: list[bytes]) -> bool:

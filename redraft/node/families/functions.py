@@ -128,13 +128,13 @@ def function_list(context: SessionContext, argv: list[bytes]) -> Any:
             pattern = next(words, None)
             if pattern is None:
                 raise CommandError("ERR library name argument was not given")
-            matches = matcher(pattern)
+            matches = matcher(pattern.lower())
         else:
             raise CommandError(f"ERR Unknown argument {errors.printable(word)}")
     found = []
     for library in context.node.scripts.libraries(context.node.shard.keyspace.library):
         name = library.name.encode("latin-1")
-        if matches is not None and not matches(name):
+        if matches is not None and not matches(name.lower()):
             continue
         functions = [
             Map([
