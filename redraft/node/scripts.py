@@ -27,6 +27,7 @@ from redraft.node.busy import Busy
 from redraft.node.guests import NO_LIMITS
 from redraft.node.permission import LEADER
 from redraft.node.script_calls import NOT_ALLOWED, Call, ReadingCall, ShownReadingCall, ShownWritingCall, WritingCall
+from redraft.node.script_slot import OneSlotCall
 from redraft.node.session import Session
 from redraft.node.subscriptions import NAMED, PATTERN, SHARD
 from redraft.resp.parser import RequestParser
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
     from redraft.commands.table import CommandTable
     from redraft.node.channels import Channels
     from redraft.node.observer import Observer
+    from redraft.node.redirect import Redirect
     from redraft.node.room import Room
     from redraft.node.router import Router
     from redraft.node.seen_scripts import SeenScripts
@@ -58,6 +60,7 @@ ADMIN = frozenset({"admin", "loading"})
 """What marks commands that are answered at once, and by the node alone."""
 UNKNOWN_COMMAND = "ERR Unknown Redis command called from script"
 WRONG_ARITY = "ERR Wrong number of args calling Redis command from script"
+NO_CLUSTER = "ERR Can not run script on cluster, 'no-cluster' flag is set."
 NO_FLAGS: frozenset[str] = frozenset()
 NEEDS_NO_ROOM = ("no-writes", "allow-oom")
 MAY_WRITE = "ERR Can not execute a script with write flag using *_ro command."
@@ -71,6 +74,7 @@ class Host(Protocol):
     channels: Channels
     clock: Clock
     observer: Observer
+    redirect: Redirect
     room: Room
     router: Router
     seen_scripts: SeenScripts
@@ -177,7 +181,7 @@ class Scripts:
             script = self._look_up_script(trial, argv[1], by_sha=by_sha)
         if script.flags is not None:
             self._admit(script.flags)
-        call = self._begin_writing(trial, argv, script.flags or NO_FLAGS)
+        call = self._begin_writing(trial, argv, script.flags)
         try:
             return self._interpreter.run(script, argv[3:first], argv[first:], call)
         finally:
@@ -209,18 +213,28 @@ class Scripts:
             self.busy.end()
 
     def _admit(self, flags: frozenset[str]) -> None:
-        """Refuse a script that has flags, and may write more than there is room for, before it begins. Raises
-        CommandError."""
+        """Refuse a script that has flags before it begins, if it is not for a cluster or may write more than there is
+        room for. Raises CommandError."""
+        if "no-cluster" in flags and self._node.redirect.mode == "cluster":
+            raise CommandError(NO_CLUSTER)
         if flags.isdisjoint(NEEDS_NO_ROOM) and self.is_full():
             raise CommandError(self.refusal)
 
-    def _begin_writing(self, trial: Trial, argv: list[bytes], flags: frozenset[str]) -> WritingCall:
-        return (ShownWritingCall if self._node.observer.monitors else WritingCall)(self, trial, flags, [argv])
+    def _begin_writing(self, trial: Trial, argv: list[bytes], flags: frozenset[str] | None) -> Call:
+        kind = ShownWritingCall if self._node.observer.monitors else WritingCall
+        call = kind(self, trial, flags or NO_FLAGS, [argv])
+        return call if self.check_keys is None else self._confined(call, flags, [argv])
+
+    def _confined(self, call: Call, flags: frozenset[str] | None, argvs: list[list[bytes]]) -> Call:
+        """A run, kept to one slot if it must be (`script_slot`)."""
+        if self.check_keys is None or flags is None or "allow-cross-slot-keys" in flags:
+            return call
+        return OneSlotCall(self, call, argvs) if self.settings.redirect == "moved" else call
 
     def write_series(self, trial: Trial, argvs: list[list[bytes]], *, by_sha: bool) -> list[Any] | None:
         """The first of several EVALs or EVALSHAs, as far as they call one script, which was called before."""
         script = self._known[by_sha].get(argvs[0][1]) if trial.keyspace.library is self._known_in else None
-        return None if script is None else self._series(trial, argvs, script.sha, None, script.flags or NO_FLAGS)
+        return None if script is None else self._series(trial, argvs, script.sha, None, script.flags)
 
     def call_series(self, trial: Trial, argvs: list[list[bytes]]) -> list[Any] | None:
         """The same of FCALLs."""
@@ -228,12 +242,15 @@ class Scripts:
         return self._series(trial, argvs, library.sha, function.name, function.flags)
 
     def _series(
-        self, trial: Trial, argvs: list[list[bytes]], sha: str, function: str | None, flags: frozenset[str]
+        self, trial: Trial, argvs: list[list[bytes]], sha: str, function: str | None, flags: frozenset[str] | None
     ) -> list[Any] | None:
         if self._node.observer.monitors or not self.surely_has_room() or (series := _maybe_series(argvs)) is None:
             return None
+        if flags:
+            self._admit(flags)
         try:
-            return self._interpreter.run_series(sha, function, series, WritingCall(self, trial, flags, argvs))
+            call = self._confined(WritingCall(self, trial, flags or NO_FLAGS, argvs), flags, argvs)
+            return self._interpreter.run_series(sha, function, series, call)
         finally:
             self.busy.end()
 
@@ -246,27 +263,31 @@ class Scripts:
         script = self.compile(source)
         if not by_sha:
             self._node.seen_scripts.put(script.sha, source)
-        if script.flags is not None and "no-writes" not in script.flags:
+        if script.flags is not None:
             self._admit(script.flags)
-            raise CommandError(MAY_WRITE)
+            if "no-writes" not in script.flags:
+                raise CommandError(MAY_WRITE)
         run = partial(self._interpreter.run, script, argv[3 : 3 + count], argv[3 + count :])
-        return self._read_by(context, argv, run)
+        return self._read_by(context, argv, script.flags, run)
 
     def call_reading(self, context: Context, argv: list[bytes]) -> Any:
         """FCALL_RO."""
         library, function = self._function(context.keyspace.library, argv[1])
         count = _count_keys(argv, NO_COUNT)
+        self._admit(function.flags)
         if "no-writes" not in function.flags:
-            self._admit(function.flags)
             raise CommandError(MAY_WRITE)
         run = partial(self._interpreter.call, library, function.name, argv[3 : 3 + count], argv[3 + count :])
-        return self._read_by(context, argv, run)
+        return self._read_by(context, argv, function.flags, run)
 
-    def _read_by(self, context: Context, argv: list[bytes], run: Callable[[ReadingCall], Any]) -> Any:
+    def _read_by(
+        self, context: Context, argv: list[bytes], flags: frozenset[str] | None, run: Callable[[Call], Any]
+    ) -> Any:
         database = context.database
         self.busy.begin(argv)
         try:
-            reply = run((ShownReadingCall if self._node.observer.monitors else ReadingCall)(self, context))
+            call = (ShownReadingCall if self._node.observer.monitors else ReadingCall)(self, context)
+            reply = run(self._confined(call, flags, [argv]))
         finally:
             self.busy.end()
             context.select(database)

@@ -46,6 +46,7 @@ UNCOMPILED = frozenset(
         "redraft/shard/trial.py",  # inherits from a class with __slots__ that is not compiled
         "redraft/node/process_facts.py",  # gives several names one value in a class
         "redraft/node/script_calls.py",  # inherits from several classes
+        "redraft/node/script_slot.py",  # inherits from a class with __slots__ that is not compiled
         "tests/sim/mutations.py",
         "tests/sim/compiled.py",
         "tests/sim/shell.py",

@@ -1,0 +1,63 @@
+"""The flags of scripts and functions that concern a cluster."""
+
+from __future__ import annotations
+
+import hiredis
+import pytest
+
+from support.fleet import Fleet, say
+from support.shards import SplitWorld
+from support.world import World
+
+CALLS = ["EVALSHA", "EVALSHA_RO", "FCALL", "FCALL_RO"]
+READS = "for _, key in ipairs(ARGV) do redis.call('GET', key) end return 1"
+
+
+def answers(world: World, command: str, flag: str, *calls: str) -> list[str]:
+    """What a pipeline of calls is answered, of a script with a flag that reads the keys among its arguments."""
+    client, name = world.connect(), "f"
+    if command.startswith("EVAL"):
+        name = client("SCRIPT", "LOAD", f"#!lua flags=no-writes,{flag}\n{READS}").decode()
+    else:
+        function = f"function_name='f', flags={{'no-writes', '{flag}'}}, callback=function(_, ARGV) {READS} end"
+        assert client("FUNCTION", "LOAD", f"#!lua name=l\nredis.register_function{{{function}}}") == b"l"
+    return [str(each).split(" script: ")[0] for each in client.pipeline(*[f"{command} {name} {c}" for c in calls])]
+
+
+@pytest.mark.parametrize("command", CALLS)
+def test_no_cluster_is_refused_where_clients_are_told_of_a_cluster(command: str) -> None:
+    calls = ["1 b"] * 3
+    assert answers(World(), command, "no-cluster", *calls) == ["1"] * 3
+    for world in (World(redirect="moved"), SplitWorld()):
+        refusal = "ERR Can not run script on cluster, 'no-cluster' flag is set."
+        assert answers(world, command, "no-cluster", *calls) == [refusal] * 3
+
+
+@pytest.mark.parametrize("command", CALLS)
+def test_a_script_keeps_to_one_slot_where_clients_go_by_slots(command: str) -> None:
+    calls = ["1 b {b}x", "1 b b", "1 c c", "1 b c", "1 b b", "0 b c", "0 c c"]
+    no = "ERR Script attempted to access keys that do not hash to the same slot"
+    assert answers(SplitWorld(redirect="moved"), command, "allow-oom", *calls) == ["1", "1", "1", no, "1", no, "1"]
+    assert answers(SplitWorld(redirect="moved"), command, "allow-cross-slot-keys", *calls) == ["1"] * 7
+    for world in (World(redirect="moved"), SplitWorld()):
+        assert answers(world, command, "allow-oom", *calls) == ["1"] * 7
+
+
+def test_a_script_without_a_shebang_may_cross_slots() -> None:
+    assert SplitWorld(redirect="moved").connect()("EVAL", READS, 1, "b", "b", "c") == 1
+
+
+def test_without_a_leader_a_script_runs_only_for_who_reads_stale_data() -> None:
+    fleet = Fleet()
+    fleet.elect()
+    fleet.pass_time(500)
+    strict, lenient = fleet[2].connect(), fleet[2].connect()
+    say(fleet, lenient, "SET k v", "READONLY")
+    fleet.kill(1)
+    fleet.kill(3)
+    script = "#!lua flags=no-writes,allow-stale\nreturn redis.call('GET', 'k')"
+    for client in (strict, lenient):
+        client.send(hiredis.pack_command(("EVAL_RO", script, 0)))
+    fleet.pass_time(7000)
+    assert lenient.replies() == [b"v"]
+    assert str(strict.replies()[0]).startswith("CLUSTERDOWN")
