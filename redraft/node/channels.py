@@ -6,7 +6,7 @@ which are a world of their own. One code serves them all; what differs is the wo
 A message is for those who listen at this moment, and is kept for nobody: it reaches each client once or, if its
 connection or a link between nodes breaks, never. It does not pass through the log. The node that a client publishes at
 gives it to its own clients and to every other node, over links that keep their order: so a client's messages arrive
-everywhere in the order in which it sent them.
+everywhere in the order in which it sent them. Those of its scripts start at a leader (see `message_order`).
 
 A message is encoded once for each protocol, not for each subscriber, and all of them hold the same bytes. Sending is
 what takes time, so those who get it are handed out a few hundred a tick (`Desk.send_soon`).
@@ -17,25 +17,17 @@ Invariant (`check`): a session has subscriptions exactly while it listens to som
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from redraft.glob import Matcher, matcher
+from redraft.node.message_order import Host, MessageOrder
 from redraft.node.peers import Published
 from redraft.node.subscriptions import KINDS, NAMED, PATTERN, SHARD, ChannelKind, Subscriptions
 from redraft.resp.encoder import encode
 from redraft.resp.reply import Push
 
 if TYPE_CHECKING:
-    from redraft.node.desk import Desk
-    from redraft.node.peers import Peers
     from redraft.node.session import Session
-
-
-class Host(Protocol):
-    """What is asked of the node."""
-
-    desk: Desk
-    peers: Peers
 
 
 class Channels:
@@ -47,6 +39,7 @@ class Channels:
         """The sessions that listen to each channel, by kind and channel, in order of arrival."""
         self._matchers: dict[bytes, Matcher] = {}
         """What tells whether a channel matches, for each pattern that somebody listens to."""
+        self.order = MessageOrder(node, self._on_turn)
 
     # Listening.
 
@@ -99,13 +92,15 @@ class Channels:
 
     # Publishing.
 
-    def publish(self, kind: ChannelKind, channel: bytes, message: bytes) -> int:
+    def publish(self, kind: ChannelKind, channel: bytes, message: bytes, *, by_proxy: bool) -> int:
         """Bring a message to all who listen, at every node; how many subscriptions of this node got it."""
-        self._node.peers.publish(Published(kind is SHARD, channel, message))
+        published = self.order.stamp(channel, message, sharded=kind is SHARD, by_proxy=by_proxy)
+        self._node.peers.publish(published)
+        if self.order.hold_own(published):
+            return self.audience(kind, channel)
         return self.publish_here(kind, channel, message)
 
-    def on_published(self, published: Published) -> None:
-        """A message has come from another node."""
+    def _on_turn(self, published: Published) -> None:
         self.publish_here(SHARD if published.sharded else NAMED, published.channel, published.message)
 
     def publish_here(self, kind: ChannelKind, channel: bytes, message: bytes) -> int:
@@ -146,12 +141,18 @@ class Channels:
         """How many sessions listen to a channel here."""
         return len(self._listeners[kind].get(name, ()))
 
+    def audience(self, kind: ChannelKind, channel: bytes) -> int:
+        """How many subscriptions of this node a message would reach."""
+        patterns = [name for name, matches in self._matchers.items() if kind is NAMED and matches(channel)]
+        return self.listeners(kind, channel) + sum(self.listeners(PATTERN, name) for name in patterns)
+
     def count(self, kind: ChannelKind) -> int:
         """How many channels of a kind somebody listens to here."""
         return len(self._listeners[kind])
 
     def check(self) -> None:
         """Assert the invariant."""
+        self.order.check()
         assert self._matchers.keys() == self._listeners[PATTERN].keys()
         for kind, channels in self._listeners.items():
             for name, listeners in channels.items():

@@ -16,12 +16,14 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.traits import IN_PLACE
 from redraft.errors import CommandError
 from redraft.keyspace.waiters import Place
+from redraft.node.channels import Channels
 from redraft.node.forwarded import ForwardedRequest, Forwards
 from redraft.node.observer import Observer
 from redraft.node.permission import Permission, stale
 from redraft.node.resolver import Resolver, Where
 from redraft.node.session import NO_REPLY, Session
 from redraft.node.split import Queued, Split
+from redraft.node.subscriptions import NAMED, SHARD
 from redraft.node.watches import Watches
 from redraft.resp.reply import NIL_ARRAY
 from redraft.settings import Settings
@@ -33,6 +35,7 @@ from redraft.slots import key_slot
 class Host(Protocol):
     """What is asked of the node."""
 
+    channels: Channels
     observer: Observer
     settings: Settings
     shard: Shard
@@ -120,13 +123,15 @@ class Exec:
         # What it watches at this node is looked at again if this node leads by then.
         host.forwarding.forward(request)
 
-    def own_replies(self, session: Session, queued: Queued) -> list[Any]:
+    def own_replies(self, session: Session, split: Split) -> list[Any]:
         """The leader has executed its share of a transaction. Execute what concerns the session and this node; the
         replies to that."""
         replies: list[Any] = []
-        for command, argv in queued:
+        for position, (command, argv) in enumerate(split.queued):
             if command.needs_leader:
                 self._host.observer.elsewhere.on_turn(session, command, argv)
+            elif position in split.sent_along:
+                replies.append(self._host.channels.audience(SHARD if command.name == "spublish" else NAMED, argv[1]))
             else:
                 replies.append(self._step_reply(session, command, argv, None))
         return replies

@@ -466,7 +466,7 @@ class Forwarding:
         if not split.is_done(data):
             self._finish(request, encode(NIL_ARRAY, session.protocol) if data in _NO_ARRAY else data)
             return
-        replies = self._node.exec.own_replies(session, split.queued) if split.own else []
+        replies = self._node.exec.own_replies(session, split) if split.own else []
         data = split.whole(data, [encode(reply, session.protocol) for reply in replies])
         sent = [command if command.needs_leader else None for command, _ in split.queued]
         self._node.observer.on_answered_elsewhere(sent, data, data.index(b"\r\n") + 2)

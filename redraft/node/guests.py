@@ -162,6 +162,8 @@ class Guests:
                 slots = {key_slot(argv[position]) for position in command.key_positions(argv)}
             except CommandError:
                 continue  # it will be refused
+            if "pubsub" in command.flags:
+                continue  # any node publishes to any channel
             if not slots and (closed or (ownership is not None and not ownership.is_known_by(request.epoch))):
                 return False
             if not node.shard.takes(slots):

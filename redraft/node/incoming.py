@@ -250,13 +250,14 @@ class Incoming:
         if frame.raft or frame.leads:
             for side in node.visited:
                 side.leadership.follow()
+        # Before requests and answers: what these cause to be published follows the frame's messages.
+        for published in frame.published:
+            node.channels.order.on_published(sender, published)
         for word in frame.slow:
             node.observer.elsewhere.on_word(sender, word)
         self._take_shards_part(sender, frame)
         if frame.slow:
             node.observer.elsewhere.finish()
-        for published in frame.published:
-            node.channels.on_published(published)
 
     def _on_lead(self, leader: NodeId, group: int, term: Term) -> None:
         """A node leads a shard of which this one should have nothing. That may be no news (an older version says so in

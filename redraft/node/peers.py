@@ -108,6 +108,12 @@ class Published(msgspec.Struct, frozen=True, array_like=True):
     """Whether it is a shard channel."""
     channel: bytes
     message: bytes
+    number: int = 0
+    """Rises with each message of the sender (see `message_order`); an older version has none."""
+    by_proxy: bool = False
+    """Whether its client may be another node's."""
+    follows: tuple[tuple[NodeId, int], ...] = ()
+    """The messages that are to be heard before it, by node and number."""
 
 
 class Frame(msgspec.Struct, frozen=True, array_like=True):

@@ -82,7 +82,11 @@ class Redirect:
     def maybe_error(self, command: Command, argv: list[bytes]) -> CommandError | None:
         """The error that sends a client to the leader; None where it is not known, or no key is named."""
         leader = self.leader()
-        if leader in (NO_NODE, self._node.id) or (slot := maybe_slot(command, argv)) is None:
+        if (
+            leader in (NO_NODE, self._node.id)
+            or "pubsub" in command.flags
+            or (slot := maybe_slot(command, argv)) is None
+        ):
             return None
         host, port = host_and_port(self._node.members.address(leader))
         return CommandError(f"MOVED {slot} {host}:{port}")

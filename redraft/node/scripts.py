@@ -21,7 +21,6 @@ from redraft.commands import errors, parse
 from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.errors import CommandError
-from redraft.glob import matcher
 from redraft.keyspace.library import Library
 from redraft.node.busy import Busy
 from redraft.node.guests import NO_LIMITS
@@ -29,7 +28,7 @@ from redraft.node.permission import LEADER
 from redraft.node.script_calls import NOT_ALLOWED, Call, ReadingCall, ShownReadingCall, ShownWritingCall, WritingCall
 from redraft.node.script_slot import OneSlotCall
 from redraft.node.session import Session
-from redraft.node.subscriptions import NAMED, PATTERN, SHARD
+from redraft.node.subscriptions import NAMED, SHARD
 from redraft.resp.parser import RequestParser
 from redraft.scripting.interpreter import Interpreter
 from redraft.scripting.state import AT_ONCE, Series
@@ -413,11 +412,7 @@ class Scripts:
 
     def foretell(self, command: Command, argv: list[bytes]) -> int:
         """How many clients will hear what a script publishes, which it does when what it wrote can be seen."""
-        channels = self._node.channels
-        if command.name == "spublish":
-            return channels.listeners(SHARD, argv[1])
-        patterns = [name for name in channels.names(PATTERN) if matcher(name)(argv[1])]
-        return channels.listeners(NAMED, argv[1]) + sum(channels.listeners(PATTERN, name) for name in patterns)
+        return self._node.channels.audience(SHARD if command.name == "spublish" else NAMED, argv[1])
 
 
 _FEW = {b"%d" % count: count for count in range(32)}

@@ -7,6 +7,9 @@ nothing of a transaction may be done whose watched keys were changed; their repl
 leader's array. What they mean for the data is known before: which databases they select, and by which protocol the
 array is to be encoded.
 
+A script publishes at the leader. So a PUBLISH that stands before one is sent along, lest it be overtaken; its reply is
+still made here, since it counts this node's subscribers.
+
 Where all that was queued goes to the leader as it is, its answer is the client's.
 """
 
@@ -37,7 +40,7 @@ Queued = list[tuple[Command, list[bytes]]]
 class Split:
     """One transaction."""
 
-    __slots__ = ("_places", "commands", "own", "protocol", "queued")
+    __slots__ = ("_places", "commands", "own", "protocol", "queued", "sent_along")
 
     def __init__(self, queued: Queued, database: int, databases: int, protocol: int, settings: Settings) -> None:
         """`database` and `protocol` are the session's, `databases` how many it may select."""
@@ -48,13 +51,19 @@ class Split:
         """The commands that are executed here."""
         self._places: list[int] = []
         """For each queued command, the position of its reply in the leader's array; -1 if it is executed here."""
+        self.sent_along: set[int] = set()
+        """The positions in the queue of the messages that the leader publishes."""
+        last_script = max([at for at, (command, _) in enumerate(queued) if command.tried], default=-1)
         selected = database
-        for command, argv in queued:
+        for position, (command, argv) in enumerate(queued):
             if not command.needs_leader:
                 if SELECTS in command.traits:
                     database = _selected(argv, databases, database)
                 elif GREETS in command.traits:
                     protocol = protocol_after(settings, argv, protocol)
+                elif position < last_script and command.name in ("publish", "spublish"):
+                    self.sent_along.add(position)
+                    self.commands.append(argv)
                 self.own.append((command, argv))
                 self._places.append(-1)
                 continue

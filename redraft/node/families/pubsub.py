@@ -43,7 +43,8 @@ def _unsubscribe(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], A
 
 def _publish(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
     def publish(context: SessionContext, argv: list[bytes]) -> Any:
-        return context.node.channels.publish(kind, argv[1], argv[2])
+        by_proxy = context.session.id <= 0  # a script's session, or a guest
+        return context.node.channels.publish(kind, argv[1], argv[2], by_proxy=by_proxy)
 
     return publish
 
