@@ -21,14 +21,14 @@ from redraft.commands import errors, parse
 from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.errors import CommandError
-from redraft.glob import matcher
 from redraft.keyspace.library import Library
 from redraft.node.busy import Busy
 from redraft.node.guests import NO_LIMITS
 from redraft.node.permission import LEADER
 from redraft.node.script_calls import NOT_ALLOWED, Call, ReadingCall, ShownReadingCall, ShownWritingCall, WritingCall
+from redraft.node.script_slot import OneSlotCall
 from redraft.node.session import Session
-from redraft.node.subscriptions import NAMED, PATTERN, SHARD
+from redraft.node.subscriptions import NAMED, SHARD
 from redraft.resp.parser import RequestParser
 from redraft.scripting.interpreter import Interpreter
 from redraft.scripting.state import AT_ONCE, Series
@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from redraft.commands.table import CommandTable
     from redraft.node.channels import Channels
     from redraft.node.observer import Observer
+    from redraft.node.redirect import Redirect
     from redraft.node.room import Room
     from redraft.node.router import Router
     from redraft.node.seen_scripts import SeenScripts
@@ -58,6 +59,7 @@ ADMIN = frozenset({"admin", "loading"})
 """What marks commands that are answered at once, and by the node alone."""
 UNKNOWN_COMMAND = "ERR Unknown Redis command called from script"
 WRONG_ARITY = "ERR Wrong number of args calling Redis command from script"
+NO_CLUSTER = "ERR Can not run script on cluster, 'no-cluster' flag is set."
 NO_FLAGS: frozenset[str] = frozenset()
 NEEDS_NO_ROOM = ("no-writes", "allow-oom")
 MAY_WRITE = "ERR Can not execute a script with write flag using *_ro command."
@@ -71,6 +73,7 @@ class Host(Protocol):
     channels: Channels
     clock: Clock
     observer: Observer
+    redirect: Redirect
     room: Room
     router: Router
     seen_scripts: SeenScripts
@@ -177,7 +180,7 @@ class Scripts:
             script = self._look_up_script(trial, argv[1], by_sha=by_sha)
         if script.flags is not None:
             self._admit(script.flags)
-        call = self._begin_writing(trial, argv, script.flags or NO_FLAGS)
+        call = self._begin_writing(trial, argv, script.flags)
         try:
             return self._interpreter.run(script, argv[3:first], argv[first:], call)
         finally:
@@ -209,18 +212,28 @@ class Scripts:
             self.busy.end()
 
     def _admit(self, flags: frozenset[str]) -> None:
-        """Refuse a script that has flags, and may write more than there is room for, before it begins. Raises
-        CommandError."""
+        """Refuse a script that has flags before it begins, if it is not for a cluster or may write more than there is
+        room for. Raises CommandError."""
+        if "no-cluster" in flags and self._node.redirect.mode == "cluster":
+            raise CommandError(NO_CLUSTER)
         if flags.isdisjoint(NEEDS_NO_ROOM) and self.is_full():
             raise CommandError(self.refusal)
 
-    def _begin_writing(self, trial: Trial, argv: list[bytes], flags: frozenset[str]) -> WritingCall:
-        return (ShownWritingCall if self._node.observer.monitors else WritingCall)(self, trial, flags, [argv])
+    def _begin_writing(self, trial: Trial, argv: list[bytes], flags: frozenset[str] | None) -> Call:
+        kind = ShownWritingCall if self._node.observer.monitors else WritingCall
+        call = kind(self, trial, flags or NO_FLAGS, [argv])
+        return call if self.check_keys is None else self._confined(call, flags, [argv])
+
+    def _confined(self, call: Call, flags: frozenset[str] | None, argvs: list[list[bytes]]) -> Call:
+        """A run, kept to one slot if it must be (`script_slot`)."""
+        if self.check_keys is None or flags is None or "allow-cross-slot-keys" in flags:
+            return call
+        return OneSlotCall(self, call, argvs) if self.settings.redirect == "moved" else call
 
     def write_series(self, trial: Trial, argvs: list[list[bytes]], *, by_sha: bool) -> list[Any] | None:
         """The first of several EVALs or EVALSHAs, as far as they call one script, which was called before."""
         script = self._known[by_sha].get(argvs[0][1]) if trial.keyspace.library is self._known_in else None
-        return None if script is None else self._series(trial, argvs, script.sha, None, script.flags or NO_FLAGS)
+        return None if script is None else self._series(trial, argvs, script.sha, None, script.flags)
 
     def call_series(self, trial: Trial, argvs: list[list[bytes]]) -> list[Any] | None:
         """The same of FCALLs."""
@@ -228,12 +241,15 @@ class Scripts:
         return self._series(trial, argvs, library.sha, function.name, function.flags)
 
     def _series(
-        self, trial: Trial, argvs: list[list[bytes]], sha: str, function: str | None, flags: frozenset[str]
+        self, trial: Trial, argvs: list[list[bytes]], sha: str, function: str | None, flags: frozenset[str] | None
     ) -> list[Any] | None:
         if self._node.observer.monitors or not self.surely_has_room() or (series := _maybe_series(argvs)) is None:
             return None
+        if flags:
+            self._admit(flags)
         try:
-            return self._interpreter.run_series(sha, function, series, WritingCall(self, trial, flags, argvs))
+            call = self._confined(WritingCall(self, trial, flags or NO_FLAGS, argvs), flags, argvs)
+            return self._interpreter.run_series(sha, function, series, call)
         finally:
             self.busy.end()
 
@@ -246,27 +262,31 @@ class Scripts:
         script = self.compile(source)
         if not by_sha:
             self._node.seen_scripts.put(script.sha, source)
-        if script.flags is not None and "no-writes" not in script.flags:
+        if script.flags is not None:
             self._admit(script.flags)
-            raise CommandError(MAY_WRITE)
+            if "no-writes" not in script.flags:
+                raise CommandError(MAY_WRITE)
         run = partial(self._interpreter.run, script, argv[3 : 3 + count], argv[3 + count :])
-        return self._read_by(context, argv, run)
+        return self._read_by(context, argv, script.flags, run)
 
     def call_reading(self, context: Context, argv: list[bytes]) -> Any:
         """FCALL_RO."""
         library, function = self._function(context.keyspace.library, argv[1])
         count = _count_keys(argv, NO_COUNT)
+        self._admit(function.flags)
         if "no-writes" not in function.flags:
-            self._admit(function.flags)
             raise CommandError(MAY_WRITE)
         run = partial(self._interpreter.call, library, function.name, argv[3 : 3 + count], argv[3 + count :])
-        return self._read_by(context, argv, run)
+        return self._read_by(context, argv, function.flags, run)
 
-    def _read_by(self, context: Context, argv: list[bytes], run: Callable[[ReadingCall], Any]) -> Any:
+    def _read_by(
+        self, context: Context, argv: list[bytes], flags: frozenset[str] | None, run: Callable[[Call], Any]
+    ) -> Any:
         database = context.database
         self.busy.begin(argv)
         try:
-            reply = run((ShownReadingCall if self._node.observer.monitors else ReadingCall)(self, context))
+            call = (ShownReadingCall if self._node.observer.monitors else ReadingCall)(self, context)
+            reply = run(self._confined(call, flags, [argv]))
         finally:
             self.busy.end()
             context.select(database)
@@ -284,15 +304,17 @@ class Scripts:
                 name: known.get(code) or self._interpreter.load(code, Call(self))
                 for name, code in sorted(library.functions.items())
             }
-            self._functions = {
+            exact = {
                 function.name: (each, function) for each in self._libraries.values() for function in each.functions
             }
+            # Older versions have loaded functions whose names differ by case alone: each is found as it is written.
+            self._functions = {name.lower(): found for name, found in exact.items()} | exact
             self._functions_of = library.functions
         return list(self._libraries.values())
 
     def _function(self, library: Library, name: bytes) -> tuple[Functions, Function]:
         self.libraries(library)
-        found = self._functions.get(name.decode("latin-1"))
+        found = self._functions.get(name.decode("latin-1")) or self._functions.get(name.lower().decode("latin-1"))
         if found is None:
             raise CommandError("ERR Function not found")
         return found
@@ -303,10 +325,7 @@ class Scripts:
         others = {each.name: each for each in self.libraries(trial.keyspace.library)}
         if others.pop(loaded.name, None) is not None and not replaces:
             raise CommandError(f"ERR Library '{loaded.name}' already exists")
-        taken = {function.name for each in others.values() for function in each.functions}
-        for function in loaded.functions:
-            if function.name in taken:
-                raise CommandError(f"ERR Function {function.name} already exists")
+        _check_names(loaded, others)
         trial.record([b"REDRAFT", b"FUNCTIONS", loaded.name.encode("latin-1"), code])
         return loaded.name
 
@@ -318,10 +337,8 @@ class Scripts:
             if library.name in held and not replaces:
                 raise CommandError(f"ERR Library {library.name} already exists")
             held[library.name] = library
-        names = [function.name for library in held.values() for function in library.functions]
-        if len(set(names)) < len(names):
-            twice = next(name for name in names if names.count(name) > 1)
-            raise CommandError(f"ERR Function {twice} already exists")
+        for library in loaded:
+            _check_names(library, held)
         if flushes and trial.keyspace.library.functions:
             gone = [name.encode("latin-1") for name in trial.keyspace.library.functions]
             trial.record([b"REDRAFT", b"UNLOAD", *gone])
@@ -333,12 +350,12 @@ class Scripts:
     def find(self, argv: list[bytes]) -> Command:
         """The command that a script calls. Raises CommandError."""
         if self.check_keys is not None:
-            self.check_keys(self._look_up(argv), argv)
+            self.check_keys(self.look_up(argv), argv)
         call = argv[0], len(argv)
         command = self._callable.get(call)
         if command is not None:
             return command
-        command = self._look_up(argv)
+        command = self.look_up(argv)
         if not command.accepts(len(argv)):
             raise CommandError(WRONG_ARITY)
         if "noscript" in command.flags and not (self.calls_admin and command.flags >= ADMIN):
@@ -353,7 +370,8 @@ class Scripts:
             self._callable[call] = command
         return command
 
-    def _look_up(self, argv: list[bytes]) -> Command:
+    def look_up(self, argv: list[bytes]) -> Command:
+        """The command that a script names, whether or not it may call it so. Raises CommandError."""
         command = self._node.table.maybe_get(argv[0])
         if command is not None and command.subcommands and len(argv) > 1:
             command = command.subcommands.get(argv[1].lower())
@@ -394,11 +412,7 @@ class Scripts:
 
     def foretell(self, command: Command, argv: list[bytes]) -> int:
         """How many clients will hear what a script publishes, which it does when what it wrote can be seen."""
-        channels = self._node.channels
-        if command.name == "spublish":
-            return channels.listeners(SHARD, argv[1])
-        patterns = [name for name in channels.names(PATTERN) if matcher(name)(argv[1])]
-        return channels.listeners(NAMED, argv[1]) + sum(channels.listeners(PATTERN, name) for name in patterns)
+        return self._node.channels.audience(SHARD if command.name == "spublish" else NAMED, argv[1])
 
 
 _FEW = {b"%d" % count: count for count in range(32)}
@@ -416,6 +430,14 @@ def _maybe_series(argvs: list[list[bytes]]) -> Series | None:
         words += argv[3:]
         calls += 1
     return Series(calls, _FEW[keys], words) if calls > 1 and 3 + _FEW.get(keys, MANY) <= size else None
+
+
+def _check_names(library: Functions, held: dict[str, Functions]) -> None:
+    """Refuse a library if another has one of its functions' names, in whatever case. Raises CommandError."""
+    taken = {each.name.lower() for name, other in held.items() if name != library.name for each in other.functions}
+    for function in library.functions:
+        if function.name.lower() in taken:
+            raise CommandError(f"ERR Function {function.name} already exists")
 
 
 def _would_wait(argv: list[bytes]) -> bool:
