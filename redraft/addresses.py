@@ -14,11 +14,10 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 def is_anywhere(address: str) -> bool:
-    """Whether it is that of a socket which takes connections to every address of its machine: nobody else reaches the
-    machine at that."""
+    """Whether the address is a wildcard: a socket can listen on it, but other machines cannot connect to it."""
     return address.startswith(("0.0.0.0:", "[::]:"))
 
 
 def is_loopback(host: str) -> bool:
-    """Whether it is that of a machine for itself: on another one it leads elsewhere."""
+    """Whether the host is a loopback address, by which a machine reaches only itself."""
     return host.startswith(("127.", "::ffff:127.")) or host in ("::1", "localhost")

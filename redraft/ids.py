@@ -29,4 +29,4 @@ def group_name(group: int) -> str:
 
 
 MOST_SHARDS = 1024
-"""So many a cluster has at most."""
+"""The largest number of shards in a cluster."""

@@ -9,7 +9,7 @@ COUNTER, GAUGE, HISTOGRAM = "counter", "gauge", "histogram"
 
 
 class Metric(NamedTuple):
-    """A declaration."""
+    """The declaration of a metric."""
 
     name: str
     """With its unit, and `_total` where it is a counter."""

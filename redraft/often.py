@@ -15,7 +15,7 @@ MOST_KEPT = 1000
 
 
 class Often:
-    """Those lines, of one process."""
+    """The rate-limited log lines of one process."""
 
     def __init__(self, now_ns: Callable[[], int]) -> None:
         self._now_ns = now_ns

@@ -23,7 +23,7 @@ from redraft.server.certificates import peer_context_of
 
 DAY_SECONDS = 24 * 3600
 PATIENCE_SECONDS = 10.0
-"""So long the node that led before may take to end its process."""
+"""How long the previous leader may take to end its archiving process."""
 END_SECONDS = 2.0
 """How long it may take to end in order."""
 
@@ -39,7 +39,7 @@ class _ServerTls(NamedTuple):
 
 
 class _Teller(Teller):
-    """Tells the server."""
+    """Reports the archive's progress to the server."""
 
     def on_copying(self, shard: int, here: int, whole: int) -> None:
         _tell(Told())

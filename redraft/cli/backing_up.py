@@ -73,7 +73,7 @@ def run(words: list[str]) -> int:
 
 
 class _Teller(Teller):
-    """Tells a person, or with `as_json` a program."""
+    """Reports a backup's progress as text, or as JSON with `as_json`."""
 
     def __init__(self, *, as_json: bool) -> None:
         self._as_json = as_json

@@ -2,8 +2,8 @@
 
 Whoever keeps the index of the last line that it has dealt with, and goes on with `--from` the next one, gets each
 change exactly once, unless the nodes lose some (by a power cut without `appendfsync always`, or since their disks are
-put back to older copies): then others come in their places. So who follows the log looks at each new connection whether
-the last change that it has told is still there.
+put back to older copies): then others come in their places. So when this command follows the log, it checks on each new
+connection that the last change it printed is still there.
 
 Exit status: as that of `redraft status`; 1 if the log has let go of what is asked for, or lost what was told.
 """

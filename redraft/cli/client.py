@@ -161,7 +161,7 @@ class NodeClient:
         self._socket.settimeout(seconds)
 
     def detach(self) -> socket.socket:
-        """The connection, for who sends more than one command at a time."""
+        """Hand the socket over to a caller that pipelines commands."""
         return self._socket
 
     def __enter__(self) -> NodeClient:
@@ -272,7 +272,7 @@ class Reacher:
 
 
 class Asked(Protocol):
-    """Who answers commands."""
+    """A node or a cluster that answers commands."""
 
     def __call__(self, *words: str | bytes, meanwhile: Callable[[], None] | None = None) -> Any:
         """Say a command; the answer. Raises RefusedError, UserError."""
@@ -290,7 +290,7 @@ class AnyNode:
         """Whether a node was lost, which may have done what it was told."""
 
     def __call__(self, *words: str | bytes, meanwhile: Callable[[], None] | None = None) -> Any:
-        """As that of a node. Raises RefusedError, UserError."""
+        """Send a command to any node that answers, and return the reply. Raises RefusedError, UserError."""
         lost = 0
         while True:
             try:

@@ -94,7 +94,7 @@ EXAMPLES = {
     "rebalance": "rebalance --dry-run",
     "transfer-leader": "transfer-leader 2",
 }
-"""Of those whose name alone is none that says more."""
+"""Examples for the sub-commands whose name alone would not be a useful one."""
 
 
 def run(name: str, words: list[str]) -> int:
@@ -202,7 +202,7 @@ def run(name: str, words: list[str]) -> int:
 
 
 def _look(name: str, node: NodeClient, options: argparse.Namespace, tls: Tls | None) -> Any:
-    """What a node knows."""
+    """Run a sub-command that shows what one node knows."""
     if name == "members":
         found, is_leaders = members(node, _asking(node, tls))
         if not is_leaders:
@@ -223,7 +223,7 @@ def _look(name: str, node: NodeClient, options: argparse.Namespace, tls: Tls | N
 
 
 def _change(name: str, node: AnyNode, again: Reacher, options: argparse.Namespace) -> Any:
-    """What is the cluster's, and the same whoever is asked."""
+    """Run a sub-command that concerns the whole cluster, so that any node may be asked."""
     if name == "replicas":
         return replicas(node, options.shard, options.nodes)
     if name == "move":

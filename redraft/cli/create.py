@@ -1,7 +1,7 @@
 """`redraft cluster create`: nodes that wait (`redraft server --await-cluster`) found a cluster together.
 
-Who breaks it off, or does not know how it ended, calls it again with the same words: nodes that are of that cluster say
-so.
+If it was interrupted, or its outcome is unknown, run it again with the same arguments: nodes that already belong to
+that cluster say so.
 """
 
 from __future__ import annotations

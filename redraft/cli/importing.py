@@ -1,7 +1,7 @@
 """`redraft import FILE|redis://HOST[:PORT]`: bring what a Redis has saved, or has, to a node or a cluster that runs.
 
-All is read through before anything is written: whoever has a damaged file, or one with data of modules, has an
-untouched target.
+All is read through before anything is written: a damaged file, or one with data of modules, leaves the target
+untouched.
 
 Exit status: 0 all is there; 1 the file cannot be read; 2 the command line is wrong; 3 no node answers; 4 the target has
 refused something, which is named.

@@ -1,6 +1,6 @@
 """What a pod asks Kubernetes before it stops: whether it goes for good, since its StatefulSet shall have fewer pods.
 
-Who asks is the pod's service account, which must be allowed to `get` the StatefulSet.
+The request uses the pod's service account, which must be allowed to `get` the StatefulSet.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ class _Spec(msgspec.Struct):
 
 
 class StatefulSet(msgspec.Struct):
-    """What matters here of one."""
+    """The fields of a Kubernetes StatefulSet that this module reads."""
 
     spec: _Spec
     metadata: _Metadata = msgspec.field(default_factory=_Metadata)

@@ -42,7 +42,7 @@ class Plan(msgspec.Struct, frozen=True):
     """What the directory says of its cluster."""
 
     ports: list[int]
-    """Of node 1, node 2 …"""
+    """The ports of node 1, node 2 and so on."""
     secret: str
     """Empty where they have joined a cluster, which has its own."""
 
@@ -97,7 +97,7 @@ def _settings(words: list[str]) -> Settings:
 
 
 def _http_port(settings: Settings, number: int) -> int:
-    """That of a node, which is behind the first one's."""
+    """The HTTP port of node `number`: ports count up from the first node's."""
     return settings.http_port + (number - 1 if settings.http_port > 0 else 0)
 
 

@@ -17,7 +17,7 @@ NOBODY_LEADS = "but nobody leads"
 UNDER_WAY = "a change is under way: "
 PAUSE_SECONDS = 0.5
 STUCK_SECONDS = 600
-"""So long the config table may stay as it is while something goes on: a large shard comes to a node in one step."""
+"""How long the config table may stay as it is while something goes on: a large shard comes to a node in one step."""
 
 
 def replicas(node: Asked, shard: int, nodes: list[int]) -> dict[str, Any]:
@@ -60,7 +60,7 @@ def rebalance_replicas(node: Asked, watched: Callable[[], AnyNode], *, dry_run: 
 
 
 def in_words(move: dict[str, Any]) -> str:
-    """What of `rebalance_replicas` moves, for people."""
+    """Describe one move of `rebalance_replicas` for people."""
     return f"shard {move['id']}: from nodes {shown(move['from'])} to {shown(move['to'])}"
 
 
@@ -130,7 +130,7 @@ def _insist(
     again: Callable[[dict[str, Any]], None],
     meanwhile: Callable[[], None] | None = None,
 ) -> None:
-    """Ask again until it is done, as long as something goes on: who asks twice does no harm, unless somebody else has
+    """Ask again until it is done, as long as something goes on: asking twice does no harm, unless somebody else has
     decided otherwise since. `again` is called with the config table before each time but the first, and may raise
     UserError; `meanwhile` is called now and then."""
     version, since, is_told = -1, 0.0, False

@@ -7,7 +7,7 @@ from typing import Any
 
 
 class Parser(argparse.ArgumentParser):
-    """As argparse has it; the help ends with examples."""
+    """An argparse parser whose help ends with examples."""
 
     def __init__(self, *, examples: tuple[str, ...], **more: Any) -> None:
         super().__init__(**more)

@@ -112,13 +112,13 @@ def _children(settings: Settings, plan: Plan, port: int, near: str, machines: di
 
 
 def _asks(settings: Settings) -> bool:
-    """Whether others say which cluster the nodes are of, if their directories do not."""
+    """Whether new nodes learn their cluster from others, by `join` or `await-cluster`."""
     return bool(settings.join or settings.await_cluster)
 
 
 def _joined(path: Path, founders: list[int]) -> list[int]:
-    """Who the nodes are, in the order of the processes, if they have come to their cluster otherwise than as these
-    founders; else none. Raises UserError, StorageError."""
+    """The nodes' ids in the order of the processes; empty if the nodes are new or are these `founders`. Raises
+    UserError, StorageError."""
     found = [read_identity(path / f"p{number}") for number in range(1, len(founders) + 1)]
     settled = [each if each is not None and not each.founding else None for each in found]
     if all(
@@ -143,6 +143,6 @@ def _address(host: str, port: int) -> str:
 
 
 def _behind(address: str, number: int) -> str:
-    """The address of a process, behind that of all."""
+    """The address of process `number`: the shared address with `number` added to its port."""
     host, port = split_address(address)
     return _address(host, port + number)

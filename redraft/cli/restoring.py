@@ -176,7 +176,7 @@ def _is_before(index: Index, entry: Entry) -> bool:
 
 
 def _told(found: Iterable[Entry], shard: int, times: dict[int, int]) -> Iterator[Entry]:
-    """Entries; `times` is told that of the last one."""
+    """Yield the entries, and record the time of the last one in `times`."""
     for entry in found:
         times[shard] = _time_of(entry) or times.get(shard, 0)
         yield entry

@@ -117,7 +117,7 @@ def wait(node: Asked, numbers: Collection[int]) -> list[dict[str, Any]]:
 
 
 def _named(numbers: Collection[int]) -> str:
-    """Moves as what a sentence is about."""
+    """Name moves as the subject of a sentence."""
     listed = ", ".join(map(str, sorted(numbers)))
     return f"move {listed} goes" if len(numbers) == 1 else f"moves {listed} go"
 
@@ -229,5 +229,5 @@ def rebalance_slots(node: Asked, *, by_slots: bool, dry_run: bool) -> list[dict[
 
 
 def step_in_words(step: dict[str, Any]) -> str:
-    """What of `rebalance_slots` moves, for people."""
+    """Describe one step of `rebalance_slots` for people."""
     return f"slots {step['slots']}: from shard {step['from']} to {step['to']}, {step['keys']} keys"

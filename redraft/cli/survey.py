@@ -46,7 +46,7 @@ class Survey(NamedTuple):
     """Whether only the node was looked at that was asked."""
 
     def in_a_line(self) -> str:
-        """For people who want no more than that."""
+        """A one-line summary for people."""
         if self.wrong:
             return f"{self.state}: {'; '.join(self.wrong)}"
         if self.is_of_one:
@@ -72,7 +72,7 @@ class _Look(NamedTuple):
     own: Row
     """How it is; empty if it does not tell."""
     silence: str = ""
-    """Why it does not."""
+    """Why the node does not answer."""
     shards: Sequence[Row] = ()
     """The shards as it knows them, where there are several."""
     view: Sequence[Row] = ()
@@ -83,7 +83,8 @@ class _Look(NamedTuple):
         return any(member["role"] == "leader" and member["id"] == self.own["node-id"] for member in self.view)
 
     def leads(self) -> set[int]:
-        """The shards that it leads. (Who has nothing of a shard may not have heard that its leader is gone.)"""
+        """The shards that it leads. (A node without a replica of a shard may not have heard that its leader is
+        gone.)"""
         return {shard["id"] for shard in self.shards if shard["leader-id"] == self.own["node-id"]}
 
 

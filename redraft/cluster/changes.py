@@ -47,7 +47,7 @@ class Retire(msgspec.Struct, frozen=True, array_like=True, tag="retire"):
 
 
 class Left(msgspec.Struct, frozen=True, array_like=True, tag="left"):
-    """A leaving node is of a shard's group no more: it is committed. Only that group's leader knows."""
+    """The removal of a leaving node from a shard's group is committed. Only that group's leader knows this."""
 
     group: GroupId
     node: NodeId
@@ -68,11 +68,11 @@ class Cleared(msgspec.Struct, frozen=True, array_like=True, tag="cleared"):
     group: GroupId
     node: NodeId
     placed: int = 0
-    """As that of `Left`."""
+    """The shard's `placed` as the proposer knows it, so that a repeated proposal does not affect a later placement."""
 
 
 class Drop(msgspec.Struct, frozen=True, array_like=True, tag="drop"):
-    """A leaving node has left all shards: it is of the cluster no more."""
+    """A leaving node has left all shards: it no longer belongs to the cluster."""
 
     node: NodeId
 

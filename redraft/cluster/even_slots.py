@@ -1,9 +1,9 @@
 """Which slots shall go from which shard to which, so that all shards have about as many keys: a pure function.
 
-What is wanted, the first first:
+The goals, in order of priority:
 
 1. no shard has more than `NEAR` of its share too much or too little, as far as slots can be divided so;
-2. as few keys move as that takes: who has more than its share gives only that, and who has less gives nothing;
+2. as few keys move as that takes: a shard gives only what exceeds its share, and one that has less gives nothing;
 3. slots that lie side by side stay so: a shard gives from one end of what it has, the one nearer to the taker's.
 
 Where there are fewer keys than slots, the slots themselves count: keys that are still to come will spread over these.

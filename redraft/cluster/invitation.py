@@ -34,7 +34,7 @@ class Call(NamedTuple):
     """REDRAFT INVITE HOST:PORT."""
 
     address: str
-    """Of a node of the cluster."""
+    """The address of a node of the cluster."""
 
 
 def read_members(text: str) -> dict[NodeId, str]:

@@ -1,9 +1,9 @@
 """What a group's leader does next so that its group's members are those that the config table wants.
 
 One step at a time, each safe by itself: whoever leads next goes on from what it finds. New members come as learners,
-and vote when they have caught up; who leaves with a successor is replaced in one joint change; a leader that is to go
-hands over first, so that nobody waits for an election. Who does not answer goes first, and nobody goes as long as those
-who would be left are no majority that answers.
+and vote when they have caught up; a member that leaves with a successor is replaced in one joint change; a leader that
+is to go hands over first, so that nobody waits for an election. Members that do not answer are removed first, and none
+is removed unless a majority of the remaining voters answers.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ def next_step(
 ) -> ConfChange | HandOver | None:
     """The next step of a group's leader `own`; None when there is nothing to do, or something must come first.
 
-    `wanted` are the nodes that shall be members, those of `leaving` (with who takes the place of each) among them or
-    not; `caught_up` those that have nearly all of the log and answer. Nobody waits to be replaced by who is `helpless`:
-    they cannot vote before a voter is back that may never be, and that one may have to leave next.
+    `wanted` are the nodes that shall be members, those of `leaving` (each with its successor) among them or
+    not; `caught_up` those that have nearly all of the log and answer. No member waits for a successor that is
+    `helpless`: such a node cannot vote before a voter is back that may never be, and that one may have to leave next.
     """
     if conf.outgoing:
         return None
@@ -75,7 +75,7 @@ def next_step(
 
 
 def _removal(conf: ConfState, gone: list[NodeId], answering: Collection[NodeId]) -> ConfChange | None:
-    """One of those who are to go is taken out, if the others can decide without it."""
+    """The change that removes one member of `gone`, if the others have a quorum without it."""
     for node in sorted(gone, key=lambda each: (each in answering, each)):
         rest = {*conf.voters} - {node}
         if 2 * len(rest.intersection(answering)) > len(rest):
@@ -90,8 +90,8 @@ def next_step_of_shard(
     own: NodeId,
     lost: Collection[NodeId] = (),
 ) -> ConfChange | HandOver | None:
-    """The same for a shard that has not a replica on every node: those that are not wanted go, each when another has
-    taken its place, or when all that are wanted vote. Those who are `lost` go at once."""
+    """Like `next_step`, for a shard that is not on every node. An unwanted member is removed when another has replaced
+    it, or when all wanted members vote. Members that are `lost` are removed at once."""
     if conf.outgoing:
         return None
     new = sorted(set(wanted) - set(conf.members()))

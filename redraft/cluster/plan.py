@@ -13,10 +13,11 @@ from redraft.ids import GroupId, NodeId
 
 
 def next_place(table: Table, gone: Collection[NodeId] = (), silent: Collection[NodeId] = ()) -> Place | None:
-    """The next shard that should be held by other nodes; None where all is well. What those have who are `gone` is made
-    anew, if there is another node for it: else they keep it, since they may come back. Those who are `silent` are given
-    nothing. Whoever is to take another node's place, as was said after somebody else was to, who is silent by now, has
-    what that one was to have."""
+    """The next change of a shard's nodes; None if none is needed.
+
+    Replicas on `gone` nodes are rebuilt elsewhere if a node is available; otherwise they stay, since their nodes may
+    come back. `silent` nodes are given nothing. If a leaving node's replica was to go to a node that is now silent, the
+    leaving node's successor gets it instead."""
     able = {node: record.zone for node, record in table.nodes.items() if not record.leaving and node not in gone}
     for leaving, successor in table.leaving().items():
         for group, shard in table.shards.items():

@@ -1,7 +1,7 @@
 """Which nodes shall hold which shards, where each shard has so many replicas and not one on every node. Pure functions
 of the config table: whoever asks finds the same.
 
-What is wanted, the first first:
+The goals, in order of priority:
 
 1. each shard has as many replicas as the table says, or as there are nodes that can hold one;
 2. they are in different zones, as far as there are any;
@@ -45,9 +45,10 @@ def first_replicas(nodes: Collection[NodeId], shards: int, copies: int) -> list[
 
 
 class Spreading:
-    """The replicas of all shards, as they are moved in thought. `able` are the nodes that may hold any, with their
-    zones; `busy` says which nodes a shard cannot be given yet, and `members` who has its data still, and need not be
-    sent it."""
+    """A working copy of the placement of all replicas, on which moves are planned.
+
+    `able` are the nodes that may hold replicas, with their zones; `busy` names the nodes that cannot be given a shard
+    yet, and `members` those that still have its data."""
 
     def __init__(
         self,

@@ -10,8 +10,8 @@ lost its data, and with it promises that others count on: nobody listens to it a
 
 A cluster has so many *copies* of each shard (`Table.copies`), or one on every node. Where there are fewer than nodes, a
 shard's record says who shall hold it, and whom that leaves behind: those who are still to be taken out of its group,
-and those who were taken out and have its data still. Those lose it, so only who has let go of it can be given the shard
-again.
+and those who were taken out and have its data still. Those lose it, so only a node that has deleted it can be given the
+shard again.
 
 Invariants (`check`): versions go up by one; a node's id is never given twice; every replica is on a node of the table;
 at most one node is leaving; nobody holds a shard and has left it; the feature level never falls, and all nodes have
@@ -371,7 +371,8 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         return [group for group, shard in self.shards.items() if node in shard.replicas or node in shard.leaving]
 
     def spreading(self, able: dict[NodeId, str], silent: Collection[NodeId] = ()) -> Spreading:
-        """The replicas of all shards, to be moved in thought to nodes that are `able` to hold them and not `silent`."""
+        """A working copy of the placement, for planning moves to nodes that are `able` to hold replicas and not
+        `silent`."""
         shards = {group: shard.replicas for group, shard in self.shards.items()}
         busy = {group: {*shard.left, *silent} for group, shard in self.shards.items()}
         members = {group: shard.leaving for group, shard in self.shards.items()}

@@ -44,7 +44,7 @@ def bit_offset(data: bytes) -> int:
 
 def grown_buffer(context: Context, key: bytes, size: int) -> tuple[bytearray, bool]:
     """The string of a key, to be changed in place by this command: at least `size` bytes, zeros where there was
-    nothing; and whether it has grown. It is written untold. Raises WRONGTYPE."""
+    nothing; and whether it has grown. Clients that watch the key are not notified. Raises WRONGTYPE."""
     value = context.owned_string(key)
     if value is None:
         buffer = bytearray(size)

@@ -168,7 +168,7 @@ class Command:
     blocking: bool = field(init=False)
     """Whether it may wait for its keys (see `blocks`)."""
     tried: bool = field(init=False)
-    """A trait, too."""
+    """Whether the leader executes the command on trial (`shard.trial`); set from its traits."""
     needs_leader: bool = field(init=False)
     """Whether only the leader can execute it: data, the watching of it, and who the members are."""
     goes_alone: bool = field(init=False)

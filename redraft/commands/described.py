@@ -130,7 +130,7 @@ def documentation(declared: Command) -> Map:
 
 @cache
 def _arguments(line: str) -> list[Map]:
-    """Each redis-cli asks for those of all commands when it starts."""
+    """A command's arguments for COMMAND DOCS. redis-cli asks for those of all commands whenever it starts."""
     return [_argument(argument) for argument in syntax.parse(line)]
 
 

@@ -66,7 +66,7 @@ class Call:
     def __init__(self, databases: list[Database], database: int, argv: list[bytes]) -> None:
         self._databases = databases
         self.database = database
-        """The selected one."""
+        """The selected database."""
         self.argv = argv
         self.changed: dict[tuple[int, bytes], None] = {}
         """Database and key of what was changed, in order."""

@@ -146,7 +146,7 @@ def renamenx(context: Context, argv: list[bytes]) -> Any:
 
 
 def _copied(call: Call) -> None:
-    """The target is new, also where it takes another's place."""
+    """Emit the events of COPY. The target counts as a new key even if it replaces one."""
     for place in call.changed:
         call.was_there.discard(place)
         call.tell("g copy_to", place[1], place[0])
@@ -263,7 +263,7 @@ def swapdb(context: Context, argv: list[bytes]) -> Any:
 
 
 def _shown(context: Context, keys: list[bytes]) -> list[bytes]:
-    """Those of some keys that are not of another shard: it has them already, or has them still."""
+    """The given keys, without those whose slots belong to another shard during a move."""
     hidden = context.keyspace.hidden()
     return [key for key in keys if key_slot(key) not in hidden] if hidden else keys
 

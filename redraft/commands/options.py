@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 OF_READING = {b"block": 1, b"count": 1, b"group": 2}
 """How many words belong to the options of XREAD and XREADGROUP."""
 OF_MIGRATING = {b"auth": 1, b"auth2": 2}
-"""The same of MIGRATE."""
+"""How many words belong to each option of MIGRATE."""
 
 
 def options(argv: list[bytes], start: int, words_of: Mapping[bytes, int]) -> Iterator[tuple[bytes, int]]:

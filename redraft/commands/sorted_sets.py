@@ -271,5 +271,5 @@ def zscan(context: Context, argv: list[bytes]) -> Any:
 
 
 def _listpack_score(score: float) -> bytes:
-    """As Redis holds it in a listpack: a whole number of 64 bits as that, also where a double is shown otherwise."""
+    """Format a score as Redis stores it in a listpack: a whole number that fits in 64 bits is written as an integer."""
     return b"%d" % int(score) if abs(score) < 1 << 63 and score == int(score) else format_double(score)

@@ -50,7 +50,7 @@ class Argument:
     since: str | None = None
     deprecated_since: str | None = None
     flags: tuple[str, ...] = ()
-    """Of `optional`, `multiple`, `multiple_token`, in this order."""
+    """Any of `optional`, `multiple`, `multiple_token`, in this order."""
     key_spec: int | None = None
     arguments: tuple[Argument, ...] = ()
 

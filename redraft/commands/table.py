@@ -40,7 +40,7 @@ class CommandTable:
         self._hidden: set[str] = set()
         """Commands that clients cannot call by their own names."""
         self._renamed: dict[bytes, bytes] = {}
-        """By the lower-case names that clients call them by instead: their own."""
+        """The original names of renamed commands, by the lower-case names that clients use."""
         for command in source or ():
             self.add(command.copy())
 

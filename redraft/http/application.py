@@ -1,4 +1,4 @@
-"""The application: which path is whose."""
+"""The ASGI application, and the routes from paths to their handlers."""
 
 from __future__ import annotations
 

@@ -10,7 +10,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from redraft.http.problems import Problem
 
 DRAINED_BYTES = 64 << 20
-"""So much of a body that nobody wants is read all the same; who sends more is cut."""
+"""How much of an unwanted body is drained; a client that sends more is disconnected."""
 
 
 async def read_body(request: Request, most_bytes: int) -> bytes:
@@ -29,7 +29,7 @@ async def read_body(request: Request, most_bytes: int) -> bytes:
 
 
 class WholeRequests:
-    """Stands before an application that answers some requests without a look at their bodies."""
+    """Middleware that drains the body of a request which the application answers without reading it."""
 
     def __init__(self, inner: ASGIApp) -> None:
         self._inner = inner

@@ -26,7 +26,7 @@ class Metrics:
         self._node = node
 
     async def metrics(self, request: Request) -> Response:
-        """All, as they are now."""
+        """Answer with the current values of all metrics."""
         opens = "application/openmetrics-text" in request.headers.get("accept", "")
         parts, labels = [], Labels()
         for family in self._node.scrape():

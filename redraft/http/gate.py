@@ -1,6 +1,6 @@
 """Who may come in: the rules of the Redis port, and two of browsers.
 
-* Without a password protected mode keeps out who is not on this machine, and else the password is asked for: by basic
+* Without a password protected mode keeps out clients on other machines, and else the password is asked for: by basic
   authentication (user `default`) or as a bearer token.
 * A web page that somebody opens may send requests to whatever his machine reaches. So a request that changes something
   must not come from the page of another site (`Origin`); and in protected mode a name in `Host` must be `localhost`,
@@ -30,7 +30,7 @@ CHALLENGE = {"www-authenticate": 'Basic realm="redraft", charset="UTF-8"'}
 
 
 class Gate:
-    """Stands before the application."""
+    """Middleware that checks access before a request reaches the application."""
 
     def __init__(self, inner: ASGIApp, node: Node) -> None:
         self._inner = inner
@@ -46,7 +46,7 @@ class Gate:
         await self._inner(scope, receive, send)
 
     def _check(self, scope: Scope) -> None:
-        """Raises Problem for who may not come in."""
+        """Raise Problem if the client may not make this request."""
         node, headers = self._node, Headers(scope=scope)
         if scope["type"] != "http":
             raise Problem(400, "this port speaks HTTP only")

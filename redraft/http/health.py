@@ -23,7 +23,7 @@ class Health:
         self._node = node
 
     async def livez(self, request: Request) -> Response:
-        """Whoever answers, lives."""
+        """Report that the node is alive: being able to answer is the whole check."""
         return PlainTextResponse("ok\n")
 
     async def readyz(self, request: Request) -> Response:

@@ -1,4 +1,4 @@
-"""`/kv`: strings by HTTP, for who has no Redis client. The keys are those of database 0.
+"""`/kv`: strings by HTTP, for programs that have no Redis client. The keys are those of database 0.
 
 A key stands in the path, percent-encoded where need be, and may be any bytes; a value is a body. An ETag is the value's
 SHA-1. `If-Match` makes a write depend on it: a script compares and writes, so nothing comes in between, on whichever
@@ -53,11 +53,11 @@ class AnyKey(Convertor[str]):
     regex = "(?s:.*)"
 
     def convert(self, value: str) -> str:
-        """As it stands."""
+        """Return the path's text unchanged."""
         return value
 
     def to_string(self, value: str) -> str:
-        """As it stands."""
+        """Return the key unchanged."""
         return value
 
 
@@ -65,7 +65,7 @@ register_url_convertor("key", AnyKey())
 
 
 class Write(msgspec.Struct, forbid_unknown_fields=True):
-    """One write of a batch: a text, or any bytes in base64, or nothing any more."""
+    """One write of a batch: a text, or any bytes in base64, or a deletion."""
 
     key: str
     """Percent-encoded, as in a path."""

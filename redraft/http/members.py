@@ -1,4 +1,4 @@
-"""`/members`: who is of the cluster, and who shall be no more.
+"""`/members`: listing, adding and removing the nodes of the cluster.
 
 A node comes to a cluster by itself, since it must show that it knows the secret: by `--join`, or when it waits
 (`--await-cluster`) and is told here where to ask.
@@ -36,7 +36,7 @@ class Members:
         self._node = node
 
     async def all(self, request: Request) -> Response:
-        """What is asked of them together."""
+        """Dispatch a request for `/members` by its method."""
         return await (self.add(request) if request.method == "POST" else self.list(request))
 
     async def list(self, request: Request) -> Response:

@@ -209,5 +209,5 @@ DOCUMENT: Json = {
 
 
 async def openapi(request: Request) -> Response:
-    """The description."""
+    """Answer with the OpenAPI description."""
     return JSONResponse(DOCUMENT)

@@ -31,7 +31,7 @@ STATUS_OF = {
     "UNKNOWN": 504,
     "OOM": 507,
 }
-"""By the first word of an error; 400 for all others. UNKNOWN: a write may have been applied or not."""
+"""The HTTP status by the first word of an error; 400 for all others. UNKNOWN: a write may have been applied or not."""
 
 
 class Problem(Exception):

@@ -189,8 +189,8 @@ class Database:
         return found
 
     def count_in_parts(self, first: int, last: int) -> Iterator[dict[int, int]]:
-        """The same a part at a time (see `keyspace.key_places`): a slot may be in several, and keys may change between
-        them."""
+        """Like `count_by_slot`, in parts (see `keyspace.key_places`). A slot may appear in several parts, and keys may
+        change between them."""
         self.order.close_run()
         return self.places.count_by_slot(first, last)
 
@@ -201,7 +201,7 @@ class Database:
     # Changing. Every method first puts aside what a running flush still needs.
 
     def _begin(self) -> None:
-        """The first key comes, or the first again."""
+        """Allocate the segments for the first key, unless they exist already."""
         if self.segments[0] is _UNUSED:
             self.segments[:] = [{} for _ in range(SEGMENTS)]
 
@@ -242,7 +242,7 @@ class Database:
         self.changes -= 1
 
     def tell(self, key: bytes) -> None:
-        """What was written untold is a change."""
+        """Count an earlier untold write as a change, and notify the clients that watch the key."""
         self.changes += 1
         self.touch(key)
 
@@ -374,7 +374,7 @@ class Database:
         return value
 
     def _let_go(self, key: bytes, old: AnyValue, new: AnyValue) -> None:
-        """A key has another value now than this one, which is no `bytes`."""
+        """Account for the replacement of a value that is not `bytes`, and free it unless it is also the new value."""
         self.footprint.forget(key, old)
         if old is not new:
             self.graveyard.retire(old)
@@ -419,7 +419,7 @@ class Database:
         return self.footprint.all_bytes(self)
 
     def places_bytes(self) -> int:
-        """How much of that is for keys to be found: what is in keys and values not included."""
+        """The part of `memory_bytes` that the indexes of keys take, without the keys and values themselves."""
         return self.footprint.places_bytes(self)
 
     def usage_bytes(self, key: bytes) -> int:
@@ -474,8 +474,8 @@ class Database:
         self.dirty_strings = {}
 
     def abandon(self) -> None:
-        """Free all that is here in slices: nobody needs this database any more. Who still refers to it, as the last
-        write does, finds it empty and keeps none of its memory: emptied dicts never shrink."""
+        """Free all that is here in slices: nobody needs this database any more. Code that still refers to it, as the
+        last write does, finds it empty and keeps none of its memory: emptied dicts never shrink."""
         parts = (self.order, self.places, self.deadlines, self.due, self.dirty, self.dirty_strings)
         self.graveyard.take_in(self.segments, *parts, *self.footprint.parts())
         self.segments, self.size, self.footprint = [_UNUSED] * SEGMENTS, 0, Footprint()

@@ -42,7 +42,7 @@ LOOKED_AT_KEYS = 64
 
 
 class Keys(Protocol):
-    """The database."""
+    """What a footprint needs to know about its database."""
 
     deadlines: dict[bytes, int]
     order: KeyOrder
@@ -86,7 +86,7 @@ class Footprint:
         self._outdated[key] = _as_counted(value)
 
     def forget(self, key: bytes, value: AnyValue) -> None:
-        """A key has this value no more, which is no `bytes`."""
+        """Stop counting a key's former value, which is not `bytes`."""
         if key in self.uncounted:
             self.uncounted.remove(key)
             self.held_bytes -= self._outdated.pop(key, 0)
@@ -94,8 +94,8 @@ class Footprint:
             self.held_bytes -= _as_counted(value)
 
     def all_bytes(self, keys: Keys) -> int:
-        """What they take, estimated. Some of the collections that have changed are counted now; if there are more that
-        never were, each is taken to be as large as one of which a quarter of these are smaller."""
+        """Estimate the bytes that all keys and values take. Some changed collections are measured now; each that was
+        never measured is assumed to be as large as the lower quartile of these."""
         of_uncounted = 0
         if self.uncounted:
             sizes = self.count(COUNTED_AT_ONCE, keys.peek)
@@ -106,7 +106,7 @@ class Footprint:
         return self.held_bytes + of_uncounted + round((KEY_BYTES + self._added_bytes) * size) + self.places_bytes(keys)
 
     def places_bytes(self, keys: Keys) -> int:
-        """How much of that is for keys to be found: what is in keys and values not included. Room in dicts that will be
+        """The bytes that the indexes of keys take, without the keys and values themselves. Room in dicts that will be
         given back does not count."""
         size, timed = keys.size, len(keys.deadlines)
         if not size:
@@ -144,7 +144,7 @@ class Footprint:
             self.uncounted, self._outdated = set(), {}
 
     def parts(self) -> tuple[set[bytes], dict[bytes, int]]:
-        """What takes memory here itself."""
+        """The footprint's own containers."""
         return self.uncounted, self._outdated
 
     def check(self, held: Iterable[tuple[bytes, AnyValue]]) -> None:

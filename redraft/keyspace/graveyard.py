@@ -58,7 +58,7 @@ class Graveyard:
         self.pending_objects += sum(map(len, segments))
 
     def inherit(self, other: Graveyard) -> None:
-        """Free all that stands in another."""
+        """Take over everything that another graveyard has still to free."""
         self._dead += other._dead
         self.pending_objects += other.pending_objects
         self.freed_objects += other.freed_objects

@@ -211,7 +211,7 @@ class KeyOrder:
                 self.runs.pop()
 
     def release(self, keys: int) -> int:
-        """Forget about so many keys of a set that nobody needs any more; how many it was. From then on `len` counts
+        """Forget about so many keys of a set that nobody needs any more; return their number. From then on `len` counts
         deleted keys that still stand in a run too."""
         self._gone.clear()
         for part in (*self.runs, self._settled):

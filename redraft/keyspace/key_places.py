@@ -313,7 +313,7 @@ class KeyPlaces:
     # The whole.
 
     def release(self, keys: int) -> int:
-        """Forget about so many keys of a set that nobody needs any more; how many it was."""
+        """Forget about so many keys of a set that nobody needs any more; return their number."""
         released = 0
         while released < keys and self._entries:
             self._lists += self._waiting

@@ -121,7 +121,7 @@ class Keyspace:
         self._follow_changes()
 
     def stop_observing(self, observer: Observer) -> None:
-        """Have it called no more."""
+        """Stop calling an observer."""
         self.observers.remove(observer)
         self._follow_changes()
 
@@ -387,7 +387,7 @@ class Keyspace:
         return found
 
     def places_bytes(self) -> int:
-        """How much of that is for keys to be found: what is in keys and values not included."""
+        """The part of `memory_bytes` that the indexes of keys take, without the keys and values themselves."""
         return sum(database.places_bytes() for database in self.databases if database.size)
 
     def unwritten_bytes(self) -> int:

@@ -48,7 +48,7 @@ class Library(msgspec.Struct, frozen=True, array_like=True):
     """The code of each library of functions, by its name."""
 
     def with_script(self, source: bytes) -> Library:
-        """A script was seen."""
+        """This library with a script added."""
         scripts = Sources(self.scripts)
         scripts.put_last(sha1(source), source)
         while scripts.size_bytes > MOST_SCRIPT_BYTES and len(scripts) > 1:
@@ -64,7 +64,7 @@ class Library(msgspec.Struct, frozen=True, array_like=True):
         return structs.replace(self, functions={**self.functions, name: code})
 
     def with_all(self, other: Library) -> Library:
-        """Those of another shard are known here, too."""
+        """This library with the sources of another shard's added."""
         scripts = {**other.scripts, **self.scripts}
         return structs.replace(self, scripts=scripts, functions={**other.functions, **self.functions})
 

@@ -5,7 +5,7 @@ what stands behind it in that log finds them gone. At the destination, which was
 makes it their *owner*. Between the two nobody has them, and commands for them wait. Until the second entry the move may
 still be given up: then the destination *declines* it by an entry of its own, so that a late one cannot make it the
 owner after all, and the source takes its slots back. Each step names its move, and each attempt at bringing the keys
-has a higher number than the last, so that what somebody says who leads no more is known as such.
+has a higher number than the last, so that a former leader's commands are recognised as stale.
 
 A shard takes part in its moves in the order of their numbers, one after the other. So when one is over, all before it
 are, and nothing that is said of them counts any more: it comes from a node whose config table is old.
@@ -56,9 +56,9 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
     epoch: int = 1
     """Rises with each move that is done, like that of the shard's record in the config table."""
     leaving: dict[int, Leaving] = {}
-    """By the numbers of the moves, until nothing of the slots' keys is here."""
+    """The outgoing moves by number; each stays until all keys of its slots are deleted here."""
     coming: dict[int, Coming] = {}
-    """By the numbers of the moves, until these are over."""
+    """The incoming moves by number; each stays until it is over."""
     over: int = 0
     """The highest number of a move that is over, of those that have left something to be forgotten."""
 
@@ -86,20 +86,21 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return slot in in_ranges(self.slots)
 
     def is_known_by(self, epoch: int) -> bool:
-        """Whether who asks by an epoch knows of all moves that were done, and none is undecided."""
+        """Whether a node that routes by `epoch` knows of all finished moves, and no move away from here is
+        undecided."""
         return epoch >= self.epoch and all(each.is_given for each in self.leaving.values())
 
     # At the source.
 
     def seal(self, move: int, slots: SlotRanges) -> Ownership:
-        """Own slots no more. Raises CommandError."""
+        """Stop owning the slots of a move. Raises CommandError."""
         if move <= self.over or move in self.leaving or bits_of(slots) & ~bits_of(self.slots):
             raise CommandError(STALE)
         left = ranges_in(bits_of(self.slots) & ~bits_of(slots))
         return structs.replace(self, slots=left, leaving={**self.leaving, move: Leaving(slots)})
 
     def unseal(self, move: int) -> Ownership:
-        """Have them back: the other shard has declined."""
+        """Take back the slots of a move that the destination has declined."""
         leaving = self.leaving.get(move)
         if leaving is None or leaving.is_given:
             raise CommandError(STALE)
@@ -107,7 +108,7 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return structs.replace(self, slots=slots, leaving=_without(self.leaving, move))
 
     def give(self, move: int) -> Ownership:
-        """The other shard owns them."""
+        """Record that the destination now owns the slots of a move."""
         leaving = self.leaving.get(move)
         if leaving is None or leaving.is_given:
             return self
@@ -144,7 +145,7 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return structs.replace(owned, slots=slots, epoch=self.epoch + 1)
 
     def decline(self, move: int, attempt: int, slots: SlotRanges) -> Ownership:
-        """Take nothing more by this attempt or an earlier one; the same if the slots are owned already. Raises
+        """Take nothing more by this attempt or an earlier one; nothing changes if the slots are owned already. Raises
         CommandError."""
         if move <= self.over:
             raise CommandError(STALE)

@@ -6,8 +6,8 @@ aside what it is about to change, by the same call that a flush relies on (`Data
 and its deadline, once. A value that may be changed in place is copied then, or notes its changes if it is large
 (`values.noted`).
 
-While a trial lasts, nobody hears of it: not who watches keys, nor the flush, nor the graveyard. Those who wait for
-elements are a copy, since a trial may serve them.
+While a trial lasts, nobody hears of it: not the clients that watch keys, nor the flush, nor the graveyard. Those who
+wait for elements are a copy, since a trial may serve them.
 
 Invariant: after `undo` the keyspace has the same keys, values, deadlines, databases, waiters and counts as before, and
 the same keys are dirty. (What a changed collection takes in memory is found out again.)

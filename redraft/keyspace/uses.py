@@ -1,4 +1,5 @@
-"""When keys were used last, or how often: what `maxmemory-policy` chooses by who goes (Redis: evict.c, object.c).
+"""When keys were used last, or how often: `maxmemory-policy` chooses by this which keys to evict (Redis: evict.c,
+object.c).
 
 Theory. Redis keeps 24 bits in each object. Here a string is a `bytes`, which has no room for them; so there are dicts
 of *marks* beside the keys, and only under a policy that evicts: with `noeviction` nobody notes anything. A mark is an
@@ -13,7 +14,7 @@ of the reads that others have answered, a few times a second.
 
 Invariant (`check`): the row has exactly the marked keys, each once.
 
-What this leaves out: which keys a command uses (`shard.executor`), and who goes (`node.evictor`).
+What this leaves out: which keys a command uses (`shard.executor`), and which are evicted (`node.evictor`).
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ FIRST_FREQUENCY = 5
 """The counter of a new key, so that it is not the first to go (LFU_INIT_VAL)."""
 MOST_FREQUENT = 255
 GONE = -1
-"""The mark of a key that was deleted: who comes back is new."""
+"""The mark of a key that was deleted: if it is created again, it counts as new."""
 SPARE_KEYS = 1000
 """So many marks may be of keys that are gone, and one in four."""
 MOST_READ_KEYS = 10_000
@@ -63,12 +64,12 @@ class Frequency:
 
 
 class Uses:
-    """Of the keys of one database."""
+    """Records when, or how often, the keys of one database were used."""
 
     __slots__ = ("_frequency", "_marks", "_swept", "_unmarked", "database", "row")
 
     def __init__(self, database: Database, frequency: Frequency | None) -> None:
-        """With a frequency uses are counted, without one the time of the last counts."""
+        """With a `frequency`, count the uses of each key (LFU); without one, record the time of its last use (LRU)."""
         self.database = database
         self._frequency = frequency
         self._marks: list[dict[bytes, int]] = [{} for _ in range(SEGMENTS)]
@@ -101,7 +102,7 @@ class Uses:
             self._sweep(SPARE_KEYS)
 
     def order(self, key: bytes, now_ms: int) -> int:
-        """Who goes first: of two keys, the one of which this is less. A key that nobody has noted is new."""
+        """A key's rank for eviction: the lowest is evicted first. A key without a recorded use counts as new."""
         mark = self._marks[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key, GONE)
         if mark == GONE:
             return now_ms if self._frequency is None else FIRST_FREQUENCY
@@ -170,7 +171,7 @@ class Uses:
 
 
 class KeyspaceUses:
-    """Of the keys of all databases of one replica.
+    """Records the uses of keys in all databases of one replica.
 
     Times are the monotonic clock's, in milliseconds; whoever has a clock sets `now_ms`.
     """
@@ -186,7 +187,7 @@ class KeyspaceUses:
         """By the number of the database: keys that were read since the leader was told."""
 
     def of(self, database: Database) -> Uses:
-        """Those of a database."""
+        """The recorded uses of one database's keys."""
         found = self._of.get(database.generation)
         if found is None or found.database is not database:
             found = self._of[database.generation] = Uses(database, self.frequency)

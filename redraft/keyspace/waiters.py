@@ -1,4 +1,5 @@
-"""Waiters: blocking commands that found nothing and wait for their keys, who has waited longest first.
+"""Waiters: blocking commands that found nothing and wait for their keys, served in the order in which they began to
+wait.
 
 Theory (design section 5). Who gets the element that a push brings must be the same on every replica, so waiters are
 part of the replicated state: the entry that holds a BLPOP registers its waiter, the entry that holds the push serves
@@ -61,7 +62,7 @@ class Waiters:
         return len(self.by_token)
 
     def add(self, waiter: Waiter) -> None:
-        """Wait behind all who have waited as long. The token must be new."""
+        """Queue a waiter behind all that have waited at least as long. Its token must be new."""
         is_last = not self.by_token or next(reversed(self.by_token.values())).began_ms <= waiter.began_ms
         self.by_token[waiter.token] = waiter
         if not is_last:
@@ -74,7 +75,7 @@ class Waiters:
                 self.by_place[place] = _in_order(at_place)
 
     def remove(self, token: int) -> Waiter | None:
-        """Wait no more; the waiter, or None when there is none of that token."""
+        """Remove and return the waiter with this token; None if there is none."""
         waiter = self.by_token.pop(token, None)
         if waiter is None:
             return None
@@ -87,7 +88,7 @@ class Waiters:
         return waiter
 
     def copy(self) -> Waiters:
-        """The same waiters in the same order, whatever becomes of these."""
+        """An independent copy with the same waiters in the same order."""
         twin = Waiters()
         if self.by_token:
             twin.by_token = self.by_token.copy()
@@ -118,7 +119,7 @@ class Waiters:
         return touched
 
     def replicated(self) -> list[Waiter]:
-        """Those that belong to the state of every replica."""
+        """The waiters that are part of the replicated state."""
         return [waiter for waiter in self.by_token.values() if not waiter.local]
 
     def check(self) -> None:

@@ -36,8 +36,9 @@ class RaftConfig(msgspec.Struct, frozen=True):
     """To be applied at once, but at least one entry: a few tens of milliseconds' work."""
 
     def idle_heartbeat_ticks(self, promise_ms: int, drift_ms: int) -> int:
-        """How often an idle leader is heard by who promises so much: twice within a lease, so that this is always in
-        force, and three times before anybody stands for election, which is a tick after a promise at the earliest."""
+        """The ticks between an idle leader's heartbeats to a follower that promises `promise_ms`: twice within a lease,
+        so that this is always in force, and three times before anybody stands for election, which is a tick after a
+        promise at the earliest."""
         if not self.tick_ms:
             return 1
         return max(1, min((promise_ms - drift_ms) // 2, (promise_ms + self.tick_ms) // 3) // self.tick_ms)
@@ -48,5 +49,5 @@ class RaftConfig(msgspec.Struct, frozen=True):
         return (self.election_ticks - 1) * self.tick_ms
 
     def ticks_of(self, milliseconds: int) -> int:
-        """Ticks that last so long whenever the next one comes; 0 of no time."""
+        """How many ticks last at least `milliseconds`, even if the first comes at once; 0 for 0 ms."""
         return -(-milliseconds // self.tick_ms) + 1 if milliseconds and self.tick_ms else 0

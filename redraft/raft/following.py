@@ -45,7 +45,7 @@ class Following:
         self._confs = confs
         self._forgetting = forgetting
         self.matched = Index(0)
-        """As far as this term's leader has compared its log with this one."""
+        """The index up to which this log is known to match that of this term's leader."""
         self.snapshot: SnapshotMeta | None = None
         """One that was accepted, until a Ready hands it out."""
 
@@ -104,13 +104,13 @@ class Following:
         return self._acknowledge(message, log.committed)
 
     def look_whether_whole(self) -> None:
-        """What this member has forgotten may be here again, and durable: what is not may be forgotten once more."""
+        """Check whether a forgetful member has caught up. Only durable entries count: others could be lost again."""
         index = min(self.matched, self._log.durable)
         if self._forgetting.forgetful and index:
             self._forgetting.on_reached(Position(self._log.known_term(index), index))
 
     def _compared(self, index: Index) -> None:
-        """This log is as the leader's up to `index`."""
+        """This log was found to match the leader's up to `index`."""
         self.matched = max(self.matched, index)
         self.look_whether_whole()
 

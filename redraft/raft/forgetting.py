@@ -86,12 +86,12 @@ class Forgetting:
         return not self.forgetful or (self.may_stand and self.floor is not None and log_end >= self.floor)
 
     def counts_vote_of(self, member: NodeId) -> bool:
-        """Whether a vote that it has granted is one, and it may have one: it has not forgotten anything, or knows that
-        it has."""
+        """Whether a member's vote counts, and it may be voted for: it has forgotten nothing, or knows that it has."""
         return self.distrusted.get(member, True)
 
     def on_recollected(self, floor: Position, *, may_stand: bool) -> None:
-        """Others were heard. Where all were, each floor is enough by itself, so it does not rise with their logs."""
+        """Other voters have reported how far their logs go. If all of them have, each floor is enough by itself, so it
+        does not rise with their logs."""
         if self.floor is not None and not may_stand and not self.may_stand:
             floor = min(floor, self.floor)
         self.floor = floor

@@ -9,8 +9,8 @@
   one mean for reads and for the lease is in `raft.rounds`.
 * Hand-over (section 3.10): proposals stop, the successor is caught up, and told to campaign. It wins although its
   followers have just heard from a leader, so from then on there is no lease. A hand-over that comes to nothing is given
-  up after an election's time; every later message says so, and who has answered one takes no part in that hand-over
-  any more, however late its messages come: the rounds from then on give leases again.
+  up after an election's time; every later message says so, and a member that has answered one takes no part in that
+  hand-over any more, however late its messages come: the rounds from then on give leases again.
 
 The file is as long as that: all of it works on the followers' progress and on what is on its way to them.
 
@@ -58,7 +58,7 @@ from redraft.raft.rounds import Rounds
 
 
 class Leader:
-    """One leadership."""
+    """The state of a leader during one term."""
 
     def __init__(
         self, config: RaftConfig, log: Log, term: Term, confs: Configurations, distrusted: Collection[NodeId] = ()
@@ -92,7 +92,7 @@ class Leader:
         self._early_reads: list[int] = []
         """Reads from before this term's first commitment: until then the commit index may be behind."""
         self.first_index = Index(log.last_index + 1)
-        """Of this term's no-op: once it is applied, so is everything that was ever acknowledged."""
+        """The index of this term's no-op: once it is applied, so is everything that was ever acknowledged."""
         self._to_send = False
         self._holds_commit = False
         self._follow(confs.current)
@@ -137,9 +137,10 @@ class Leader:
         return index
 
     def _has_nearly_all(self, progress: Progress) -> bool:
-        """Whether what a learner lacks will be there in a moment: once it votes, every write may have to wait for that.
-        What is not in memory any more is not looked at: it is long ago. Who has taken nothing yet may be outside, and
-        would vote for nobody, were the leader lost now."""
+        """Whether a learner is close enough to be promoted: once it votes, every write may have to wait for it.
+
+        It is not if it lacks entries that are no longer in memory. Nor is it if it has accepted nothing yet: it may not
+        know that it is a member, and would vote for nobody if the leader were lost now."""
         log, config = self._log, self._config
         first, last = Index(progress.match + 1), log.last_index
         if first > last:
@@ -181,7 +182,8 @@ class Leader:
             self._hand_over()
 
     def commit(self) -> bool:
-        """Commit what a majority has durable, if its last entry is of this term (section 5.4.2); whether any."""
+        """Commit what a majority has durable, if its last entry is of this term (section 5.4.2); return whether the
+        commit index rose."""
         log = self._log
         index = Index(quorum.reached(self._conf, self._match))
         if index <= log.committed or log.term(index) != self.term:
@@ -201,7 +203,7 @@ class Leader:
         return 0 if member in self._distrusted else self.followers[member].match
 
     def begin_anew(self, member: NodeId) -> None:
-        """Find out what a member has as if nothing were known of it: what was is not true any more."""
+        """Discard a member's progress, which is no longer true, and probe its log again."""
         if member in self.followers:
             self.followers[member] = Progress(Index(self._log.last_index + 1))
             self._to_send = True
@@ -343,7 +345,7 @@ class Leader:
         )
 
     def rest(self) -> None:
-        """Tell all that nothing more is said for now. Who has heard it does not answer."""
+        """Tell all followers that heartbeats stop for now. A follower that rests does not answer."""
         self.heartbeat(-1)
         self.out = [structs.replace(each, rests=True) if type(each) is Heartbeat else each for each in self.out]
 
@@ -467,9 +469,10 @@ class Leader:
         return progress
 
     def _lease_ms(self, message: AppendReply | HeartbeatReply) -> int:
-        """How long a follower's answer counts, from the beginning of its round: as long as it has promised, by its own
-        settings, if this leader's promise no less; and clocks drift as far as either of them reckons with. A version
-        that does not tell is taken to have this leader's settings."""
+        """How long a follower's answer supports the lease, from the start of its round: the shorter of its promise and
+        the leader's, less the larger of their allowances for clock drift.
+
+        An older version that reports neither is assumed to have the leader's settings."""
         promise_ms, drift_ms = self._config.promise_ms, self._config.drift_ms
         if message.promise_ms != NOT_TOLD:
             promise_ms, drift_ms = min(promise_ms, message.promise_ms), max(drift_ms, message.drift_ms)

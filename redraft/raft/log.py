@@ -35,7 +35,7 @@ class LogStorage(Protocol):
 
 
 class Log:
-    """One member's view."""
+    """One member's view of the log, durable or not."""
 
     def __init__(self, storage: LogStorage, committed: Index, applied: Index) -> None:
         self._storage = storage

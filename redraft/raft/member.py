@@ -22,10 +22,11 @@ question of them: the driver looks at its clock *after* it has read the requests
 Invariants (`check`): the commit index never goes back; only durable entries are applied, once and in order; a term's
 vote is durable before it counts.
 
-Resting. A leader with nothing to say may tell its group so, instead of a heartbeat (`rest`). Who has all that it has
-then rests as well: it does not answer, and no tick is needed. That saves work and decides nothing: a leader at rest has
-no lease and finds out whether it still leads when it is asked for something, and a follower at rest votes as any other.
-The driver wakes a member (`wake`) before it hands anything to it, and when the leader's node is not heard any more.
+Resting. A leader with nothing to say may tell its group so, instead of a heartbeat (`rest`). A follower that has the
+leader's whole log then rests as well: it does not answer, and no tick is needed. That saves work and decides nothing: a
+leader at rest has no lease and finds out whether it still leads when it is asked for something, and a follower at rest
+votes as any other. The driver wakes a member (`wake`) before it hands anything to it, and when the leader's node is not
+heard any more.
 
 What this leaves out: proposals and reads on followers are refused; the driver asks the leader (design section 3).
 
@@ -110,8 +111,8 @@ class RaftNode:
         self.hesitates = False
         """Whether this member stands for election only when all others have had the time to."""
         self.successor = NO_NODE
-        """Who is to stand for election first when the present leader is lost, as all members have it by themselves;
-        NO_NODE where chance decides."""
+        """The member that campaigns first when the leader is lost, which each member works out for itself; NO_NODE if
+        chance decides."""
         self._log = Log(storage, hard_state.commit, applied)
         self._confs = Configurations(applied, conf if conf.members() or conf.is_unknown else alone)
         self._forgetting = Forgetting()
@@ -252,7 +253,7 @@ class RaftNode:
         return is_done and self._applied == log.stable == log.last_index and not self.waits_for_forgetful()
 
     def rest(self) -> None:
-        """Have the group rest, whose leader this is."""
+        """Put the group to rest; this member must be its leader."""
         self._leading().rest()
         self.rests = True
 
@@ -307,8 +308,8 @@ class RaftNode:
         return self.conf.is_unknown and (self.leader_id, self.term) == (leader, term)
 
     def hear_of_leader(self, leader: NodeId, term: Term) -> None:
-        """A leader says that it leads, to one that it does not take for a member: who asks here is sent to it. That is
-        believed until there is other news."""
+        """Learn of a leader that does not count this node as a member, so that requests can be sent there. This holds
+        until newer information arrives."""
         if term >= self.term and self.leader is None:
             if term > self.term:
                 self._become_follower(term, NO_NODE)
@@ -463,7 +464,8 @@ class RaftNode:
         return self._forgetting.promises
 
     def distrust(self, member: NodeId, *, knows_it: bool) -> None:
-        """Another member has forgotten what it promised; and whether it is known to know it."""
+        """Record that another member has forgotten its promises. `knows_it`: that member is known to be aware of
+        this."""
         if self.leader is not None and member not in self.distrusted:
             self._keep_promises(self.leader)
             self.leader.begin_anew(member)
@@ -735,8 +737,8 @@ class RaftNode:
             self.leader = Leader(self._config, self._log, self.term, self._confs, self.distrusted)
 
     def _must_persist(self) -> bool:
-        """Whether there is more than entries to make durable. A longer promise than before is kept over a restart. (Who
-        leads has made its vote durable before.)"""
+        """Whether there is more than entries to make durable. A longer promise than before is kept over a restart. (A
+        leader has made its vote durable before.)"""
         return self._promise.ms > self._persisted.promise_ms or (self.leader is None and self._must_persist_vote())
 
     def _must_persist_vote(self) -> bool:

@@ -9,7 +9,7 @@ import msgspec
 from redraft.ids import NO_NODE, Index, NodeId, Term
 
 NO_HANDOVER = -1
-"""Of an election that no leader asked for."""
+"""The hand-over number of an election that no leader asked for."""
 NOT_TOLD = -1
 """What a version that does not tell how long it promises says of that."""
 
@@ -128,7 +128,8 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
     round: int
     """The leader's heartbeat round; the answer has it too, which is what leases and read indexes count."""
     given_up: int = 0
-    """How many hand-overs the leader has given up in this term: who answers takes no part in those any more."""
+    """How many hand-overs the leader has given up in this term: a member that answers takes no part in those any
+    more."""
 
 
 class AppendReply(Message, frozen=True, array_like=True, tag="appended"):
@@ -147,7 +148,7 @@ class AppendReply(Message, frozen=True, array_like=True, tag="appended"):
     """When rejected: the entry at `hint_index` is committed here, so a leader's log must have it."""
     promise_ms: int = NOT_TOLD
     drift_ms: int = 0
-    """As a HeartbeatReply's."""
+    """The clock drift that the sender allows for; see `HeartbeatReply.drift_ms`."""
     is_outside: bool = False
     """When rejected: the sender has no log at all, and takes a snapshot only (see `OUTSIDE`)."""
 
@@ -156,12 +157,12 @@ class Heartbeat(Message, frozen=True, array_like=True, tag="beat"):
     """An AppendEntries without a look at the log, so that it is answered also where entries wait."""
 
     commit: Index
-    """As far as the receiver is known to have the entries."""
+    """The leader's commit index, limited to the entries that the receiver is known to have."""
     round: int
     whole_commit: Index = Index(0)
     """All that the leader knows to be committed: by it the receiver can tell how far behind it is."""
     given_up: int = 0
-    """As an Append's."""
+    """How many hand-overs the leader has given up in this term; see `Append.given_up`."""
     commit_term: Term = Term(0)
     """The term of the entry at `commit`, for the receiver to compare with its own; 0 where it is not told."""
     rests: bool = False
@@ -186,7 +187,7 @@ class InstallSnapshot(Message, frozen=True, array_like=True, tag="snapshot"):
     meta: SnapshotMeta
     round: int
     given_up: int = 0
-    """As an Append's."""
+    """How many hand-overs the leader has given up in this term; see `Append.given_up`."""
 
 
 class TimeoutNow(Message, frozen=True, array_like=True, tag="now"):

@@ -69,7 +69,7 @@ class Progress:
         self._enter(ProgressState.PROBE)
 
     def wait_for_snapshot(self) -> None:
-        """Entries that it needs are gone."""
+        """Pause replication until the follower has a snapshot: the entries that it needs were compacted."""
         self._enter(ProgressState.SNAPSHOT)
 
     def _enter(self, state: ProgressState) -> None:
@@ -101,7 +101,7 @@ class Progress:
             self.awaiting = True
 
     def on_accepted(self, index: Index) -> bool:
-        """It has everything up to `index`; whether that is news."""
+        """The follower has everything up to `index`. Return whether the leader did not know that yet."""
         news = index > self.match
         self.match = Index(max(self.match, index))
         self.next = Index(max(self.next, index + 1))

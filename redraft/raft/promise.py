@@ -2,8 +2,8 @@
 
 The leader's lease rests on that (`raft.rounds`). Only a hand-over may break it: then the leader itself has asked for
 the election, and has no lease any more. If a hand-over comes to nothing the leader gives it up, goes on, and has leases
-again. Each of its messages says how many it has given up in this term, and who answers one takes no part in those any
-more, however late their messages come.
+again. Each of its messages says how many it has given up in this term, and a member that answers one takes no part in
+those any more, however late their messages come.
 
 A member that starts may have answered a leader just before. It does not know, so it waits for as long as it may have
 promised: the longest promise is on its disk.
@@ -59,7 +59,7 @@ class Promise:
         self.ticks = max(self.ticks, ticks)
 
     def prolong(self, ticks: int) -> None:
-        """It may have answered a leader of which it knows nothing any more."""
+        """Extend the promise to at least `ticks`: the member may have answered a leader that it no longer remembers."""
         self.ticks = self._no_handover_ticks = max(self.ticks, ticks)
 
     def reconfigure(self, before: RaftConfig, config: RaftConfig) -> None:

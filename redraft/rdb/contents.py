@@ -1,7 +1,7 @@
 """Contents: what a payload says, whatever encoding it says it in.
 
 `compact` asks for the small encoding of a collection (listpack, intset) when it is written; readers leave it False,
-since who takes the contents decides by its own thresholds.
+since the code that takes the contents decides by its own thresholds.
 
 An entry's id in a stream is one integer, milliseconds << 64 | sequence.
 """
@@ -64,7 +64,7 @@ class StreamNode:
     names: tuple[bytes, ...]
     """The fields of the entry that the node began with."""
     entries: list[tuple[int, tuple[bytes, ...]]]
-    """Those that are there, at least one, with ascending ids: field, value, field, value …"""
+    """The entries that are not deleted, at least one, with ascending ids: field, value, field, value …"""
     size_bytes: int = field(default=0, compare=False)
     """What the node took in the payload; of no meaning to the writer."""
 

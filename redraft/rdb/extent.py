@@ -32,7 +32,7 @@ def length(data: bytes, at: int) -> tuple[int, int]:
 
 
 def string(data: bytes, at: int) -> int:
-    """Behind a string. Raises PayloadError."""
+    """The offset after the string that begins at `at`. Raises PayloadError."""
     head = data[at]
     if head < 0x40:
         return at + 1 + head
@@ -81,7 +81,7 @@ MEMBERS: dict[int, Extent] = {
     types.HASH_OF_VALKEY: _timed_strings,
     types.HASH_WITH_TIMES: _after_a_number(_two_strings),
 }
-"""Of each type that is a count and so many members, the place behind one of these."""
+"""For each type that is a count followed by members, the function that skips one member."""
 
 
 def _counted(member: Extent) -> Extent:
@@ -95,7 +95,7 @@ def _counted(member: Extent) -> Extent:
 
 
 def _numbers(count: int) -> Extent:
-    """Behind so many numbers."""
+    """A function that skips `count` numbers."""
 
     def end(data: bytes, at: int) -> int:
         for _ in range(count):
@@ -106,7 +106,7 @@ def _numbers(count: int) -> Extent:
 
 
 def _stream(form: int) -> Extent:
-    """Behind a stream in one of its forms."""
+    """A function that skips a stream of the given form."""
     times = TIME_BYTES * (2 if form >= ACTIVE else 1)
 
     def pending(data: bytes, at: int) -> int:
@@ -159,4 +159,4 @@ EXTENTS: dict[int, Extent] = {
     types.HASH_WITH_TIMES: lambda data, at: _counted(MEMBERS[types.HASH_WITH_TIMES])(data, at + TIME_BYTES),
     types.HASH_LISTPACK_WITH_TIMES: lambda data, at: string(data, at + TIME_BYTES),
 }
-"""Of each type the place behind a value, from the place behind the type's byte."""
+"""For each type, the function that skips a value, starting after the type's byte."""

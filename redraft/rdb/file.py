@@ -10,7 +10,8 @@ records                    a byte that says of what kind (`FileReader.records`);
 Before a key may stand when it expires, and how it was used of late. A file is read in chunks: what is in memory is a
 chunk and the record that is being read, and of a large collection a part (`rdb.parts`).
 
-Sans IO: who reads a file hands in how. Nothing that is read is trusted; all errors are a `FileError` that says where.
+Sans IO: the caller supplies the function that reads. Nothing that is read is trusted; all errors are a `FileError` that
+says where.
 """
 
 from __future__ import annotations
@@ -106,7 +107,7 @@ class FileReader(Reader):
         self._before = 0
         """The bytes that came before those that are at hand."""
         self._crc = 0
-        """Of these."""
+        """The CRC-64 of the bytes that were read and dropped from the buffer."""
         self.now_ms = now_ms
         self._has_parts_taken = False
         """Whether somebody has begun to read the present large value."""
@@ -117,7 +118,7 @@ class FileReader(Reader):
         if not magic or not with_version[len(magic) :].isdigit():
             raise FileError(0, "this is no file of RDB")
         self.version = int(with_version[len(magic) :])
-        """Of the format."""
+        """The version of the file's RDB format."""
         most = VERSIONS[magic]
         if self.version > most:
             raise FileError(len(magic), f"the file is of version {self.version}, and {most} is the last one known")
@@ -129,7 +130,7 @@ class FileReader(Reader):
         return self._before + self._at
 
     def rest(self) -> bytes:
-        """What was taken from the file already, of what stands behind the end."""
+        """The bytes after the end of the RDB data that were already read from the file."""
         return self._data[self._at :]
 
     def take(self, count: int) -> bytes:

@@ -46,7 +46,7 @@ class FileWriter:
         self.add(MAGIC + b"%04d" % VERSION)
 
     def add(self, records: bytes) -> None:
-        """Some of a file, of any length."""
+        """Append encoded records, in a piece of any length."""
         self._crc = crc64(records, self._crc)
         self._write(records)
 

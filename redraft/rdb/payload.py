@@ -19,7 +19,7 @@ from redraft.rdb.encode import encode
 from redraft.rdb.errors import SealError
 
 VERSION = 10
-"""Of Redis 7.0. Older ones are read too."""
+"""The RDB version of Redis 7.0. Older ones are read too."""
 VERSION_BYTES = 2
 SEAL_BYTES = VERSION_BYTES + 8
 

@@ -76,7 +76,7 @@ class Reader:
         return self.take(self.length())
 
     def strings(self, count: int) -> list[bytes]:
-        """So many strings."""
+        """Read `count` strings."""
         return self.rows(count, 0)[0]
 
     def rows(self, count: int, behind: int) -> tuple[list[bytes], list[bytes]]:

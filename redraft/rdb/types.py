@@ -24,7 +24,7 @@ STREAM_LISTPACKS_2 = 19
 SET_LISTPACK = 20
 STREAM_LISTPACKS_3 = 21
 HASH_OF_VALKEY = 22
-"""Of Valkey 9: each field is followed by its value and its time, -1 where it has none."""
+"""A hash of Valkey 9: each field is followed by its value and its time, -1 where it has none."""
 HASH_WITH_TIMES = 24
 HASH_LISTPACK_WITH_TIMES = 25
 STREAM_LISTPACKS_4 = 26
@@ -50,4 +50,4 @@ NAMES = {
     **dict.fromkeys((STREAM_LISTPACKS, STREAM_LISTPACKS_2, STREAM_LISTPACKS_3), "stream"),
     **dict.fromkeys((STREAM_LISTPACKS_4, STREAM_LISTPACKS_5), "stream"),
 }
-"""Of each type what TYPE answers."""
+"""What TYPE answers for each type."""

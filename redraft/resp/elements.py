@@ -12,7 +12,7 @@ _AGGREGATES = {ord("*"): 1, ord("~"): 1, ord(">"): 1, ord("%"): 2}
 
 
 def is_array(data: bytes) -> bool:
-    """Whether a reply is an array, and not the one that is none."""
+    """Whether a reply is an array other than the null array."""
     return data[:1] == b"*" and not data.startswith(b"*-1")
 
 
@@ -38,7 +38,7 @@ def replies(data: bytes, at: int = 0) -> list[bytes]:
 
 
 def so_many(data: bytes, count: int) -> list[bytes]:
-    """So many replies that stand behind each other. Raises ValueError where there are more or less."""
+    """Split `data` into exactly `count` replies. Raises ValueError if it has more or fewer."""
     lines = data.split(b"\r\n")
     if len(lines) == count + 1 and not lines[-1]:  # no reply is less than a line, so each is one
         return [line + b"\r\n" for line in lines[:-1]]

@@ -96,7 +96,7 @@ class Attribute(list[tuple[Any, Any]]):
 
 
 class Preceded:
-    """A reply with something before it that is none."""
+    """A reply that is preceded by an attribute or a push."""
 
     __slots__ = ("before", "reply")
 

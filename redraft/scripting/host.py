@@ -17,8 +17,8 @@ class Host(Protocol):
     """
 
     def begin(self, position: int) -> None:
-        """What is asked from now on, a later call of a series asks. Of the first one, at position 0, the host does not
-        hear this, nor of one that asks nothing."""
+        """The requests that follow come from the call at `position` of a series. This is not called for the first call,
+        at position 0, nor for one that asks nothing."""
 
     def call(self, argv: list[bytes]) -> Any:
         """Execute a command: `redis.call` and `redis.pcall`. Answers a reply value of `resp.reply`.

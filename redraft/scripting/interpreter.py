@@ -85,7 +85,7 @@ class Interpreter:
             state.close()
 
     def _answer(self, state: State, answer: Any, name: str) -> Any:
-        """What a run has answered, if it may have failed."""
+        """Turn a run's result into a reply or an error, and reset the Lua state if it has run out of memory."""
         if state.exhausted:
             self.reset()
         return _error(answer, name) if type(answer) is Failed else answer

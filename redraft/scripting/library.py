@@ -20,7 +20,7 @@ class Function:
 
     name: str
     flags: frozenset[str]
-    """Of `script.FLAGS`."""
+    """A subset of `script.FLAGS`."""
     description: str | None
 
 

@@ -120,8 +120,8 @@ class Acceptor:
         return len(self._connections) + len(self.handshakes) - len(self._node.incoming.linked_from())
 
     def _leave_alone(self, listener: Listener, error: OSError) -> None:
-        """A connection cannot be accepted (no descriptor is left, most likely), and waits: so does the socket, for a
-        moment, or each tick would begin with it."""
+        """Stop polling a listener for a moment when accepting fails, most likely for lack of descriptors. Otherwise the
+        waiting connection would be reported in every tick."""
         fd = listener.socket.fileno()
         self._left_alone.append(fd)
         self._epoll.unregister(fd)
@@ -182,7 +182,7 @@ class Acceptor:
         return overdue
 
     def close(self) -> None:
-        """The end."""
+        """Close the listeners, and the sockets of unfinished handshakes."""
         self.handshakes.close_all()
         for listener in self._listeners.values():
             listener.socket.close()

@@ -164,7 +164,7 @@ class Archive:
             self._until_ms, self._last_words, self.trouble = told.until_ms, "", ""
 
     async def _watch(self, orders: Orders, scope: trio.CancelScope) -> None:
-        """End what others orders have been given for, and see whether the process is held up."""
+        """Cancel `scope` when the orders change; until then, complain if the process is silent for too long."""
         while self._orders() == orders:
             if trio.current_time() - self._heard_at > SILENT_SECONDS:
                 self._complain(f"{orders.place} takes nothing, and does not refuse it")

@@ -26,7 +26,8 @@ class Orders(msgspec.Struct, frozen=True):
 
 
 class Told(msgspec.Struct, frozen=True, omit_defaults=True):
-    """How it goes: a line of JSON. One with nothing in it says that the process is at work."""
+    """A progress report of the archiving process: a line of JSON. One with nothing in it says that the process is at
+    work."""
 
     until_ms: int = 0
     """All is there that was written before this moment."""

@@ -71,7 +71,7 @@ class _Waiting:
         self.told = trio.Event()
 
     async def accept(self, nursery: trio.Nursery, listener: Listener) -> None:
-        """Take those who come to one socket."""
+        """Accept the clients of one listener."""
         while True:
             await trio.lowlevel.wait_readable(listener.socket.fileno())
             try:

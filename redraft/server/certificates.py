@@ -62,13 +62,13 @@ class Certificates:
 
     @property
     def server(self) -> ssl.SSLContext:
-        """For clients that connect to a TLS port, or to that for HTTPS."""
+        """The TLS context for clients of a TLS port or of the HTTPS port."""
         assert self._contexts is not None
         return self._contexts.server
 
     @property
     def peer(self) -> ssl.SSLContext | None:
-        """For nodes that this one dials; None where links are not encrypted."""
+        """The TLS context for nodes that this one dials; None where links are not encrypted."""
         return self._contexts and self._contexts.peer
 
     def _reload(self) -> None:
@@ -211,7 +211,7 @@ def _useless(name: str, path: str, wanted: str, error: Exception) -> UserError:
 
 
 def _reason(error: Exception) -> str:
-    """In words, without what Python puts around them."""
+    """The error's reason, without the codes that Python puts around it."""
     if isinstance(error, ssl.SSLError) and error.reason:
         return error.reason.replace("_", " ").lower()
     return reason_of(error)

@@ -57,7 +57,7 @@ REST_EVERY = 100
 REST_SECONDS = 0.001
 """After so many keys the thread lets the node's own have the interpreter, which would wait 5 ms for it else."""
 FREED_MEMBERS = 1000
-"""Of a large value, at once."""
+"""How many members of a large value are freed at once."""
 PAUSES_SECONDS = (0.001, 0.05)
 """How soon it is looked whether a client has taken a piece, at first and at the most."""
 

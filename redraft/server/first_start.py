@@ -1,10 +1,10 @@
 """Who a node is, when its directory does not say: the first of a new cluster, one of those that found it by a list, or
 one that joins.
 
-An empty directory may be new, or that of a node whose data is gone. Who founds by a list asks all of the list
-(`node.founding`), and who joins is given a new name; a node alone can ask nobody. So where there is a `cluster-secret`,
-other nodes are meant, and founding is said with `--bootstrap`: a command that is given again to an emptied directory
-does not quietly make a second cluster at the address of a member of the first.
+An empty directory may be new, or that of a node whose data is gone. A node that founds a cluster by a list asks all
+listed nodes (`node.founding`), and one that joins is given a new name; a node alone can ask nobody. So where there is a
+`cluster-secret`, other nodes are meant, and founding is said with `--bootstrap`: a command that is given again to an
+emptied directory does not quietly make a second cluster at the address of a member of the first.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ def _first(
     known: NodeIdentity | None,
     listeners: Sequence[Listener] = (),
 ) -> NodeIdentity | None:
-    """Who a node is that has no data; None where the directory knows it. Raises UserError."""
+    """The identity of a node that has no data; None if the directory already has one. Raises UserError."""
     if settings.node_id and not members and (known is None or settings.join):
         raise UserError(
             f"redraft: {settings.dir} has no data, and without initial-cluster the cluster numbers its nodes itself:"
@@ -142,7 +142,7 @@ def _first(
 
 
 def _invited(invitation: Invitation) -> NodeIdentity:
-    """Who a node is that founds a cluster with others."""
+    """The identity of a node that was invited to found a cluster with others."""
     addresses = {int(node): each for node, each in read_members(invitation.members).items()}
     shards = invitation.shards
     return NodeIdentity(

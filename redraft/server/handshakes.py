@@ -87,7 +87,7 @@ class Handshakes:
             self._cut(handshake, f"its TLS handshake was not done within {HANDSHAKE_SECONDS:g} s")
 
     def close_all(self) -> None:
-        """The end."""
+        """Close the sockets of all unfinished handshakes."""
         for handshake in self._under_way.values():
             handshake.socket.close()
         self._under_way.clear()

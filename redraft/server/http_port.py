@@ -6,8 +6,8 @@ cut; a fault ends one connection and is told in the log; and when the node stops
 can those who have no password keep others out: where there is no room for one more, the oldest connection goes that has
 no request under way.
 
-hypercorn has a server too (`hypercorn.trio.serve`). It knows no bound for connections, and waits without end for who
-does not read; so its part for one connection is used, `TCPServer`, and the accepting is done here.
+hypercorn has a server too (`hypercorn.trio.serve`). It knows no bound for connections, and waits without end for a
+client that does not read; so its part for one connection is used, `TCPServer`, and the accepting is done here.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ REQUEST_SECONDS = 60
 """The longest that a request may take, with all that is sent and received for it."""
 RECEIVE_BYTES = 1 << 16
 SEND_BYTES, SEND_SECONDS = 64 * 1024, 20
-"""So much a client must take in that time."""
+"""A client must read this many bytes within this many seconds."""
 STREAM = "redraft.stream"
 """The key under which a request's state has its connection."""
 AGAIN_SECONDS = 0.1
@@ -188,7 +188,7 @@ class Stream(trio.abc.HalfCloseableStream):
         await self._inner.wait_send_all_might_not_block()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
-        """What has come, when it is its turn: whoever holds that has the node do its own work before he goes on."""
+        """Receive bytes, then wait for this connection's turn, so that the node does its own work between two reads."""
         data = await _unless_gone(self.socket.recv(max_bytes or RECEIVE_BYTES))
         async with self._turn:
             await trio.lowlevel.checkpoint()
@@ -206,14 +206,14 @@ class Stream(trio.abc.HalfCloseableStream):
         await self._inner.aclose()
 
     def cut(self) -> None:
-        """Close it now; whoever waits for it is woken, also who cannot be cancelled."""
+        """Close the connection now, and wake every task that waits for it, even one that cannot be cancelled."""
         self.socket.close()
         self.serving.cancel()
 
 
 async def _unless_gone(done: Awaitable[T]) -> T:
-    """What is done with a socket. Raises BrokenResourceError where the client is gone, as trio's own streams do; but
-    what those raise holds itself under Python 3.13.0, and old garbage is not collected."""
+    """Await an operation on a socket. Raises BrokenResourceError where the client is gone, as trio's own streams do;
+    but what those raise holds itself under Python 3.13.0, and old garbage is not collected."""
     try:
         return await done
     except OSError as error:
@@ -252,7 +252,7 @@ h11.LocalProtocolError._reraise_as_remote_protocol_error = _blame_the_client  # 
 
 
 async def _bounded(application: ASGIApp, scope: Scope, receive: Receive, send: Send) -> None:
-    """The application, for as long as a request may take."""
+    """Run the application under the time limit for a request."""
     stream = scope["state"][STREAM]
     stream.requests += 1
     try:

@@ -65,11 +65,11 @@ class NodeView:
         return self.is_protected_from("")
 
     def is_protected_from(self, host: str) -> bool:
-        """Whether protected mode keeps out who comes from an address."""
+        """Whether protected mode keeps out clients from this host."""
         return is_protected_from(self._node.settings, host)
 
     def lets_in(self, user: bytes, password: bytes, client: str) -> bool:
-        """Whether these are the credentials of a user; ACL LOG tells of who has others."""
+        """Whether these are the credentials of a user; failed attempts are recorded in ACL LOG."""
         node = self._node
         try:
             check_credentials(node.settings, user, password)
@@ -89,7 +89,7 @@ class NodeView:
         return troubles(self._node)
 
     def recent_clients(self, most: int) -> Sequence[int]:
-        """The ids of those that were heard last; not of these connections."""
+        """The ids of the most recently active clients, without other nodes and this view's own connections."""
         clients = self._node.desk.clients.values()
         found = [each for each in clients if each.link is None and each.address != NAME]
         return [each.id for each in nlargest(most, found, key=lambda each: each.last_active_ms)]
@@ -99,7 +99,7 @@ class NodeView:
         return self._history.series()
 
     async def remember(self) -> None:
-        """Keep that, as time passes."""
+        """Record the node's figures for `history` as time passes."""
         while True:
             await trio.sleep(INTERVAL_SECONDS)
             self._history.sample()
@@ -120,7 +120,7 @@ class NodeView:
         return await self._ask(commands, keeps=True)
 
     async def ask_alone(self, *commands: Words) -> list[Any]:
-        """The same on a connection that nobody uses before or after. Raises UnavailableError."""
+        """Like `ask`, on a connection that is used for these commands only. Raises UnavailableError."""
         return await self._ask(commands, keeps=False)
 
     async def _ask(self, commands: Sequence[Words], *, keeps: bool) -> list[Any]:

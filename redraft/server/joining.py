@@ -28,8 +28,7 @@ log = logging.getLogger("redraft.cluster")
 PATIENCE_SECONDS = 60.0
 PAUSE_SECONDS = 0.5
 ANSWER_SECONDS = 15.0
-"""Who has answered nothing for so long, which is longer than a node takes to say that it was not done in time, is asked
-anew."""
+"""A node that has not answered for this long is asked again. This is longer than a node takes to report a timeout."""
 PASSING = ("CLUSTERDOWN", "founded", "UNKNOWN", "LOADING", "closes")
 """Words in refusals after which it is worth asking again."""
 

@@ -161,7 +161,7 @@ class LinkSockets:
                 self._lose(link)
 
     def close(self) -> None:
-        """The end."""
+        """Close all links, and mark them as lost."""
         for link in self._links.values():
             link.socket.close()
             link.lost.set()

@@ -27,7 +27,7 @@ from redraft.server.stream import connect
 LEADER_SECONDS = 10.0
 """How long nodes that answer may take to have a leader, until it is said that they have none: they may be too few."""
 LEVEL_SECONDS = 3.0
-"""So long it is waited for that all nodes take every command: with an older version among them they will not."""
+"""How long to wait until all nodes accept every command; they never will if one runs an older version."""
 LOOK_SECONDS = 0.1
 """Between two looks whether all nodes answer."""
 FIRST_PAUSE_SECONDS, LAST_PAUSE_SECONDS = 0.5, 30.0
@@ -55,7 +55,8 @@ class LocalCluster:
     def __init__(
         self, children: Sequence[Child], password: bytes, address: str = "", context: ssl.SSLContext | None = None
     ) -> None:
-        """`address`: at which all take clients; then who fails is started again. `context`: where that is by TLS."""
+        """`address` is where all nodes accept clients; if it is given, a node that fails is restarted. `context` is for
+        connecting by TLS."""
         self._children = children
         self._password = password
         self._address = address
@@ -109,8 +110,8 @@ class LocalCluster:
         return process
 
     async def _follow(self, child: Child) -> None:
-        """Show what a node prints, and that it has ended; start it again, if it is to go on. (Who ends in order was
-        told to, by a client, or is of the cluster no more.)"""
+        """Show what a node prints, and that it has ended; start it again, if it is to go on. (A node that exits cleanly
+        was shut down by a client, or has left the cluster.)"""
         pause = FIRST_PAUSE_SECONDS
         while True:
             began = trio.current_time()

@@ -37,14 +37,14 @@ class Orders(msgspec.Struct, frozen=True):
         return Cluster(self.cluster_id, self.secret, self.password)
 
     def refusal(self, peer: NodeId, incarnation: str, life: str) -> str:
-        """Whoever knows the secret may hear that this node lives."""
+        """Refuse no peer: any node that knows the secret may receive the pulse."""
         return ""
 
     def on_accepted(self, peer: NodeId) -> None:
-        """Nothing follows from it."""
+        """Do nothing: the pulse need not know that a peer was accepted."""
 
     def but_for_peers(self) -> Orders:
-        """What the pulses to all of them have in common."""
+        """These orders without the peers: the part that all pulses share."""
         return structs.replace(self, peers={})
 
     def tls_context(self) -> ssl.SSLContext | None:

@@ -120,8 +120,8 @@ class Reactor:
         os.eventfd_write(self._wake_fd, 1)
 
     async def pause(self, seconds: float) -> None:
-        """Wait for so long, and then until Raft's clock wakes the node: for who looks at something again and again, and
-        is no reason to wake one that is idle."""
+        """Wait for `seconds`, and then until Raft's clock wakes the node. Tasks that poll use this so as not to wake an
+        idle node."""
         over = trio.Event()
         self._pauses.append((time.monotonic_ns() + int(seconds * 1e9), over))
         await over.wait()

@@ -41,7 +41,7 @@ from redraft.storage.log_store import GroupUpdate, LogStore
 from redraft.storage.rocks import translated
 
 MOST_ENTRIES = 1000
-"""So many are written at once."""
+"""How many entries are written at once."""
 
 
 class RestoredShard(NamedTuple):
@@ -51,7 +51,7 @@ class RestoredShard(NamedTuple):
     files: Sequence[tuple[str, Path]]
     """The files of its image: what each is called there, and where it is. None where the shard was new."""
     entries: Iterable[Entry]
-    """Those that follow the image."""
+    """The entries that follow the image."""
     conf: ConfState | None = None
     """The members that the log of a new shard begins with; None for those that the config table had first."""
 

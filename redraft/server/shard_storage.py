@@ -369,11 +369,11 @@ class _NewImageWriter:
         self.delete = writer.delete
 
     def finish(self, point: FlushPoint) -> None:
-        """Have it take the image's place."""
+        """Make the new image durable, and replace the damaged one with it."""
         self._storage.finish_new(self._image, self._writer, point)
 
     def abort(self) -> None:
-        """Forget it."""
+        """Discard the unfinished image."""
         self._image.close()
         shutil.rmtree(self._image.path, ignore_errors=True)
 

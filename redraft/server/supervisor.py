@@ -13,7 +13,7 @@ log = logging.getLogger("redraft.server")
 
 
 def tell(state: str) -> None:
-    """Tell it, as in `READY=1`."""
+    """Send systemd a state such as `READY=1`."""
     path = os.environ.get("NOTIFY_SOCKET", "")
     if not path:
         return

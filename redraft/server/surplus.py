@@ -12,12 +12,12 @@ from redraft.node.node import Node
 from redraft.server.connection import Connection
 
 MOST_A_NODE = 2
-"""So many may come at once from each of the other nodes: its link, and a snapshot."""
+"""How many connections may come at once from each of the other nodes: its link, and a snapshot."""
 PATIENCE_NS = 1_000_000_000
 
 
 class Surplus:
-    """Those who have not said yet who they are."""
+    """The connections beyond `maxclients` that have not yet identified themselves as nodes."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -36,7 +36,7 @@ class Surplus:
         self._until_ns[connection] = self._node.clock.monotonic_ns() + PATIENCE_NS
 
     def overdue(self) -> list[Connection]:
-        """Those who have had their time."""
+        """The connections that have not identified themselves as nodes in time."""
         if not self._until_ns:
             return []
         self._forget_known()
@@ -44,6 +44,6 @@ class Surplus:
         return [connection for connection, until_ns in self._until_ns.items() if until_ns <= now_ns]
 
     def _forget_known(self) -> None:
-        """Who is a node by now, or gone, is none of them any more."""
+        """Stop tracking connections that have proved to be nodes or have closed."""
         for connection in [each for each in self._until_ns if each.session.link is not None or each.session.closed]:
             del self._until_ns[connection]

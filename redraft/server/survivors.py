@@ -84,8 +84,8 @@ def opened(path: Path) -> Iterator[Remains]:
 
 
 def choose(survivors: Sequence[Remains]) -> dict[GroupId, Remains]:
-    """Who has most of each group; a shard that nobody has is missing. Raises UserError where they are of different
-    clusters."""
+    """The survivor with the most up-to-date log of each group; a shard that nobody has is missing. Raises UserError
+    where they are of different clusters."""
     first = survivors[0].directory
     for each in survivors:
         if each.directory.identity.cluster_id != first.identity.cluster_id:

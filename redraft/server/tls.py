@@ -210,7 +210,8 @@ class TlsSocket:
                 raise
 
     def _send_last(self) -> None:
-        """Send what OpenSSL has left to say, if the socket takes it: who does not get it sees the end anyway."""
+        """Send what OpenSSL has left to say, if the socket takes it: a peer that does not get it sees the end
+        anyway."""
         alert = self._outgoing.read()
         if alert and not self._encrypted:
             try:

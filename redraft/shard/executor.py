@@ -129,7 +129,7 @@ class Executor:
         self.witness = None if hear is None else Witness(self.keyspace, hear, sees_misses=misses)
 
     def note_uses(self, uses: KeyspaceUses | None) -> None:
-        """Tell this of all keys that are used from now on; or nobody."""
+        """Record in `uses` all keys that are used from now on; None stops the recording."""
         self.uses = self.read_context.uses = self.write_context.uses = uses
 
     def read(self, takers: Takers, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
@@ -254,7 +254,7 @@ class Executor:
         return replies
 
     def enter_transaction(self, *, inside: bool) -> None:
-        """What follows is a transaction, or no more: then those are served who wait for what it brought."""
+        """Enter or leave a transaction. On leaving, serve the blocked commands whose keys it has made ready."""
         self.write_context.in_transaction = self.read_context.in_transaction = inside
         self.write_context.waiter_token = None
         if not inside and self.keyspace.waiters:
@@ -360,7 +360,7 @@ def depends_on_machine(error: Exception) -> bool:
 
 
 def taker_of(takers: Takers, position: int) -> object:
-    """Who gets the reply at a position of a run."""
+    """The owner that gets the reply at a position of a run."""
     for owner, count in takers:
         if position < count:
             return owner

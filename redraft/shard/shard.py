@@ -99,7 +99,7 @@ class Outcome(NamedTuple):
 
     batch: Batch
     replies: list[list[Reply]]
-    """Of each item of the batch, those of its run."""
+    """The replies for each item of the batch."""
     is_free: bool = False
     """Whether nothing of it was executed, nor ever will be: another leader may have it."""
 
@@ -133,7 +133,8 @@ class Shard:
         self.present.set_state(applied.time_ms)
         self._monotonic_ns = monotonic_ns
         self.tries_no_more = False
-        """Whether scripts have taken so long that no others are tried in this tick; who ticks says when it is over."""
+        """Whether scripts have taken so long that no others are tried in this tick; the driver says when the tick is
+        over."""
         self.batch = Batch()
         """The open batch: what arrives now is put into it."""
         self._closed: deque[Batch] = deque()

@@ -19,7 +19,7 @@ from redraft.slots import key_slot
 
 
 class SlotFigure(msgspec.Struct):
-    """Of one slot."""
+    """The CPU time and the bytes that clients' commands have used in one slot."""
 
     nanoseconds: int = 0
     bytes_in: int = 0
@@ -27,7 +27,7 @@ class SlotFigure(msgspec.Struct):
 
 
 class SlotFigures:
-    """Of one shard's slots, since they are counted."""
+    """The figures of one shard's slots since counting began."""
 
     def __init__(self) -> None:
         self.by_slot: dict[int, SlotFigure] = {}

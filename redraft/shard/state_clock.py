@@ -84,12 +84,12 @@ class StateClock(FollowedClock):
         return time_ns if time_ns > self._least_ns else self._least_ns
 
     def raise_to(self, time_ns: int, now_ns: int) -> None:
-        """It shows this or more now."""
+        """Advance the clock to `time_ns` if it is behind that."""
         if self.is_set:
             self._offset_ns = max(self._offset_ns, time_ns - now_ns)
 
     def draw(self, low_ns: int, high_ns: int, now_ns: int) -> None:
-        """Let it go on towards a span of time, of which it leads; to be called often."""
+        """Slew the leader's clock towards the interval from `low_ns` to `high_ns`; to be called often."""
         time_ns = self.read_ns(now_ns)
         most_ns = self._most_ns(now_ns)
         if time_ns < low_ns:

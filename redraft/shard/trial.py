@@ -50,7 +50,7 @@ from redraft.shard.executor import RUN_NS, Executor, taker_of
 from redraft.shard.used_keys import note
 
 BULK = 100
-"""So many calls a bulk form is given at once."""
+"""How many calls a bulk form is given at once."""
 
 
 class GivenUpError(Exception):
@@ -82,7 +82,7 @@ class TrialContext(Context):
 
     @property
     def random(self) -> Random:
-        """As on every replica; whoever asks for it draws."""
+        """The entry's random generator, the same on every replica. Asking for it counts as drawing from it."""
         self.draws += 1
         return super().random
 
@@ -197,7 +197,8 @@ class Trial:
         return run.effects, replies
 
     def _attempt_some(self, command: Command, argvs: list[list[bytes]]) -> list[Reply] | None:
-        """Execute the first of some calls by their command's bulk form, if they are for it; their replies."""
+        """Execute the leading calls by their command's bulk form, and return their replies; None if it does not
+        apply."""
         assert command.run is not None
         try:
             replies = command.run(self, argvs) if len(argvs) > 1 else None

@@ -87,7 +87,7 @@ class Witness:
         return execute
 
     def _tell_news(self, events: list[Event]) -> None:
-        """Tell events, but for those of keys that another shard has by now, or has still: they only go from here."""
+        """Report events, except for keys that another shard owns: only this shard's copy of those changes."""
         ownership = self._keyspace.ownership
         if ownership is not None and (elsewhere := ownership.elsewhere):
             events = [event for event in events if key_slot(event.key) not in elsewhere]

@@ -66,7 +66,7 @@ CACHE_BYTES = 4 << 20
 
 
 class _Users:
-    """Of one opening of an image."""
+    """Counts the users of an image since it was last opened."""
 
     __slots__ = ("count",)
 
@@ -85,7 +85,7 @@ class _Use:
         users.count += 1
 
     def end(self) -> None:
-        """It is not needed any more."""
+        """Release this hold on the image."""
         with self._opened.lock:
             self._users.count -= 1
             self._opened.close_surplus()

@@ -12,7 +12,7 @@ from redraft.storage.mirror import Mirror
 
 
 class ImageReader(Mirror):
-    """An image."""
+    """An image that is open for reading only."""
 
     def __init__(self, path: Path) -> None:
         """Open the image at `path`. Raises StorageError, DamagedDataError."""

@@ -17,7 +17,7 @@ MOST_OPEN = 256
 
 
 class Openable(Protocol):
-    """An image."""
+    """What `OpenImages` needs of an image."""
 
     def open_for_writing(self) -> None: ...
 
@@ -32,7 +32,7 @@ class OpenImages:
     """The images of one node that are open."""
 
     def __init__(self, lock: AbstractContextManager[object] | None = None, most: int = MOST_OPEN) -> None:
-        """`lock` can be held again by who holds it (`threading.RLock`); none is needed where there is one thread."""
+        """`lock` must be reentrant (`threading.RLock`); none is needed where there is one thread."""
         self.most = most
         self.lock = nullcontext() if lock is None else lock
         self._open: dict[Openable, None] = {}
@@ -57,7 +57,7 @@ class OpenImages:
         self.close_surplus()
 
     def close_surplus(self) -> None:
-        """Close what is too many, as far as nobody uses it; never the one that was used last."""
+        """Close unused images beyond the limit, but never the one that was used last."""
         surplus = len(self._open) - self.most
         for image in [*self._open][:-1] if surplus > 0 else ():
             if surplus and image.rest():

@@ -68,7 +68,7 @@ def _swapped(upper: int, lower: int, distance: int, places: int) -> tuple[int, i
 
 
 def highest(each: Iterable[Planes]) -> Planes:
-    """Of each register the greatest of several; of none it is 0."""
+    """The maximum of each register over several values; all zeros if there are none."""
     return reduce(_higher, each, [0] * REGISTER_BITS)
 
 

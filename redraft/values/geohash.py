@@ -158,7 +158,7 @@ def _latitude_distance_m(first: float, second: float) -> float:
 
 
 def _least_cosine(south: float, north: float) -> float:
-    """Of the latitudes of a cell. One that begins at the edge of the map goes on beyond the pole."""
+    """The smallest cosine of a cell's latitudes. A cell that begins at the edge of the map goes on beyond the pole."""
     return math.cos(min(max(abs(south), abs(north)), 90.0) * _RADIANS)
 
 

@@ -166,7 +166,7 @@ def packed(ranks: bytes) -> bytes:
 
 
 def _either(first: StringValue, second: StringValue) -> bytes:
-    """Both, bit by bit."""
+    """The bitwise OR of two byte strings."""
     return (int.from_bytes(first, "little") | int.from_bytes(second, "little")).to_bytes(len(first), "little")
 
 

@@ -142,7 +142,8 @@ class Members:
             self._scan_order = order
 
     def release(self, count: int) -> int:
-        """Free up to `count` (at least 1) members of a value that is not needed any more; how many it were."""
+        """Free up to `count` (at least 1) members of a value that is not needed any more; return how many were
+        freed."""
         tail = self.members[-count:]
         del self.members[-count:]
         if self._segments:

@@ -35,17 +35,17 @@ _NOTES: dict[int, list[Undo]] = {}
 
 
 class NotedSet(Set):
-    """A set."""
+    """A set whose changes can be undone."""
 
     __slots__ = ()
 
     def append(self, member: bytes) -> None:
-        """As of a set."""
+        """Append a member, and note how to undo that."""
         _note(self, partial(Members.discard, self, member))
         super().append(member)
 
     def discard(self, member: bytes) -> int:
-        """As of a set."""
+        """Discard a member, and note how to undo that."""
         position = super().discard(member)
         if position >= 0:
             _note(self, partial(Members.put_back, self, member, position))
@@ -53,12 +53,12 @@ class NotedSet(Set):
 
 
 class NotedHash(Hash):
-    """A hash."""
+    """A hash whose changes can be undone."""
 
     __slots__ = ()
 
     def set(self, field: bytes, value: bytes, limits: Thresholds) -> bool:
-        """As of a hash."""
+        """Set a field, and note how to undo that."""
         position = self.position(field)
         if position < 0:
             _note(self, partial(Hash.remove, self, field))
@@ -67,7 +67,7 @@ class NotedHash(Hash):
         return super().set(field, value, limits)
 
     def remove(self, field: bytes) -> bool:
-        """As of a hash."""
+        """Remove a field, and note how to undo that."""
         position = self.position(field)
         if position >= 0:
             _note(self, partial(_restore_field, self, field, position, self.values[position]))
@@ -80,12 +80,12 @@ def _restore_field(value: Hash, field: bytes, position: int, content: bytes) -> 
 
 
 class NotedSortedSet(SortedSet):
-    """A sorted set."""
+    """A sorted set whose changes can be undone."""
 
     __slots__ = ()
 
     def put(self, member: bytes, score: float, limits: Thresholds) -> bool:
-        """As of a sorted set."""
+        """Set a member's score, and note how to undo that."""
         old = self.maybe_score(member)
         if old is None:
             _note(self, partial(SortedSet.remove, self, member))
@@ -116,7 +116,7 @@ def _insert(row: list[Any], position: int, item: Any) -> None:
 
 
 class NotedList(List):
-    """A list. Its row of blocks is its own from the start; `_own` makes a block its own."""
+    """A list whose changes can be undone. Its row of blocks is its own from the start; `_own` makes a block its own."""
 
     __slots__ = ()
 
@@ -124,13 +124,13 @@ class NotedList(List):
         self.blocks[number] = self.blocks[number].copy()
 
     def push(self, elements: list[bytes], *, left: bool) -> None:
-        """As of a list."""
+        """Push elements, leaving the original blocks unchanged."""
         if self.blocks:
             self._own(0 if left else -1)
         super().push(elements, left=left)
 
     def pop(self, count: int, *, left: bool) -> list[bytes]:
-        """As of a list."""
+        """Pop elements, leaving the original blocks unchanged."""
         popped: list[bytes] = []
         while self.blocks and len(popped) < count:
             block = self.blocks[0 if left else -1]
@@ -141,12 +141,12 @@ class NotedList(List):
         return popped
 
     def set(self, position: int, element: bytes) -> None:
-        """As of a list."""
+        """Replace an element, leaving the original blocks unchanged."""
         self._own(self._find(position)[0])
         super().set(position, element)
 
     def insert(self, position: int, element: bytes) -> None:
-        """As of a list."""
+        """Insert an element, leaving the original blocks unchanged."""
         if position < self.size:
             self._own(self._find(position)[0])
         super().insert(position, element)
@@ -156,7 +156,7 @@ _CLASSES: dict[type, type] = {Set: NotedSet, Hash: NotedHash, SortedSet: NotedSo
 
 
 def maybe_note(value: AnyValue) -> bool:
-    """Note what changes a value from now on, if it is a large one of a type that can; whether so."""
+    """Start noting a value's changes if it is large and its type supports that; return whether they are noted."""
     noted = _CLASSES.get(type(value))
     if noted is None or len(value) < LARGE:
         return False

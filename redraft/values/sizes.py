@@ -20,7 +20,7 @@ STRING_BYTES = sys.getsizeof(b"")
 NUMBER_BYTES = 32
 """A float, or an integer of less than 60 bits that is not small."""
 SMALL_INTEGERS = 257
-"""So many integers, from 0 on, Python has once."""
+"""How many integers, from 0 on, Python keeps as shared objects."""
 SLOT_BYTES = 8.5
 """An object's place in a list that grows: it has up to an eighth more room than it needs."""
 POOLED_BYTES = 512 if sys.getallocatedblocks() else 0

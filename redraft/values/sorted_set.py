@@ -289,7 +289,7 @@ class SortedSet(Members):
     # The whole.
 
     def release(self, count: int) -> int:
-        """Free up to `count` members of a value that is not needed any more; how many it were."""
+        """Free up to `count` members of a value that is not needed any more; return how many were freed."""
         released = super().release(count)
         del self.scores[-released:]
         pop = self._order.pop

@@ -28,7 +28,7 @@ MASK64 = (1 << 64) - 1
 MAX_ID = (1 << 128) - 1
 ID_BYTES = 16
 MOST_NODE_BYTES = 1 << 30
-"""Of a node for which no size is set."""
+"""The size limit of a node for which no size is set."""
 
 _EMPTY_LISTPACK_BYTES = 7
 _SMALL_INTEGER_BYTES = 2

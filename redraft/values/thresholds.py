@@ -2,7 +2,7 @@
 and where it cuts a stream into nodes, which trims with `~` remove whole.
 
 Theory. All this shows in replies and in DUMP, so it must be the same on every replica. Each keyspace has its
-`Thresholds`, which are part of its state and change by the log alone (the leader's settings count). Who changes a
+`Thresholds`, which are part of its state and change by the log alone (the leader's settings count). Code that changes a
 collection hands them in.
 """
 
@@ -26,7 +26,7 @@ class Thresholds(msgspec.Struct, frozen=True, array_like=True):
     """0: any size."""
 
     def without_stream_nodes(self) -> Thresholds:
-        """What nodes know that know no level above 2."""
+        """These thresholds as feature level 2 knows them: with the default sizes of stream nodes."""
         return Thresholds(*structs.astuple(self)[:FIRST_FIELDS])
 
 

@@ -37,9 +37,10 @@ from redraft.slots import SlotRanges
 from redraft.storage.directory import make_directory, sync_directory
 
 FORMAT = 2
-"""That of backups with a shard that has lost entries; an older version would take the log of another history."""
+"""The format version of backups with a shard that has lost entries; an older version would take the log of another
+history."""
 FIRST_FORMAT = 1
-"""That of all others."""
+"""The format version of all other backups."""
 CONFIG_FILE = "config"
 """The log of the config group, which is never cut."""
 SEGMENT_BYTES = 64 << 20
@@ -63,7 +64,7 @@ class ShardCopy(msgspec.Struct, frozen=True):
     """The time of that entry."""
     files: list[File]
     slots: SlotRanges = ()
-    """Those that have all their keys in it."""
+    """The slots whose keys are all in this copy."""
     history: int = 0
     """Which of the shard's logs goes on behind it."""
 
@@ -78,11 +79,11 @@ class Last(msgspec.Struct, frozen=True):
     index: Index
     term: Term = UNKNOWN
     crc: int | None = None
-    """That of its data; None where there is but a copy of what it has done."""
+    """The CRC of the entry's data; None if only an image with its effects is archived."""
 
     @classmethod
     def of(cls, entry: Entry) -> Last:
-        """As an entry is."""
+        """The record that identifies `entry`."""
         return cls(entry.index, entry.term, zlib.crc32(entry.data))
 
 
@@ -93,7 +94,7 @@ class Backup(msgspec.Struct, frozen=True):
     name: str
     taken_ms: int
     version: str
-    """That of the node that was asked."""
+    """The version of the node that was asked."""
     cluster: str
     """The cluster's id."""
     shards: list[ShardCopy]
@@ -140,7 +141,7 @@ class Store:
         """`segment_bytes`: how large a segment of the log may grow; 0: as usual. Raises UserError."""
         self.mirror = mirror or Mirror()
         self.name = self.mirror.name or str(path)
-        """As a person has said where it is."""
+        """The store's location as the user gave it."""
         self.segment_bytes = segment_bytes or SEGMENT_BYTES
         if makes:
             make_directory(path)

@@ -45,7 +45,7 @@ PIECE_BYTES = 1 << 20
 COPY_SECONDS = 600.0
 """A node may take long to write a large memtable into its image first."""
 BEHIND_SECONDS = 20.0
-"""So long a node may take to get what others have."""
+"""How long a node may take to catch up with the others."""
 LOOK_SECONDS = 0.05
 
 _entries = msgspec.msgpack.Decoder(list[Entry])

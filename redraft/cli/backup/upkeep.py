@@ -1,6 +1,6 @@
 """Backups that are kept up to date: one is taken now and then, and in between the shards' logs are followed.
 
-Whoever begins goes on where the last one has ended, whoever that was: from the newest backup, unless another one is due
+A new process resumes where the previous one stopped: from the newest backup, unless another one is due
 by now, and behind the last entry of each log. Entries that the nodes have let go of by then are a gap, which is told,
 and after which a new backup is taken at once. So is it when the nodes have lost entries that are archived.
 """
@@ -22,10 +22,10 @@ FOLLOW_SECONDS = 1.0
 
 
 class Teller(Protocol):
-    """Who is told how it goes."""
+    """Receives reports of a backup's progress."""
 
     def on_copying(self, shard: int, here: int, whole: int) -> None:
-        """So many bytes of a shard are here, of so many."""
+        """`here` of a shard's `whole` bytes have been copied."""
 
     def on_taken(self, backup: Backup, copied: int, seconds: float) -> None:
         """There is another backup, for which so many bytes were copied."""
@@ -37,7 +37,7 @@ class Teller(Protocol):
         """Some moments cannot be restored."""
 
     def on_waiting(self, sentence: str) -> None:
-        """It does not go on for now, and is tried again."""
+        """The backup cannot proceed for now, and will be retried."""
 
 
 class Upkeep:

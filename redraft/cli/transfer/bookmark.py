@@ -14,7 +14,7 @@ from redraft.cli.transfer.shards import Shards
 from redraft.errors import UserError
 
 NOTE_SECONDS = 2.0
-"""So often a shard is told how far the import is."""
+"""How often a shard is told how far the import is."""
 SILENT_SECONDS = 3 * NOTE_SECONDS
 """An import of which nothing is heard for so long has ended."""
 
@@ -29,7 +29,7 @@ class Place(NamedTuple):
     """The one that is selected there."""
 
     def encode(self, shards: Shards) -> bytes:
-        """As it stands in a key."""
+        """Encode the place as the value of a marker key."""
         return b"%b %d %d %d" % (self.id, self.offset, self.database, shards.layout)
 
 

@@ -1,8 +1,8 @@
 """Changes on their way to one shard: each is done once, and in its order, also when the connection breaks.
 
 A batch of changes is one transaction, whose last word sets a key of its own, the *marker*, to the batch's number and to
-the place where it ends. One batch at a time is unanswered; meanwhile the next is made. Who does not know whether it was
-done looks at the marker.
+the place where it ends. One batch at a time is unanswered; meanwhile the next is made. After a broken connection the
+lane reads the marker to learn whether the batch was executed.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ MARKER_MS = 24 * 3600 * 1000
 
 
 class ChangeLane:
-    """The road to one shard."""
+    """The connection that carries changes to one shard."""
 
     def __init__(
         self,

@@ -23,10 +23,10 @@ from redraft.node.families import all as _declared  # noqa: F401  (fills the tab
 from redraft.resp.quoting import quoted
 
 NAMED = 10
-"""So many commands that were not done are told word for word."""
+"""How many failed commands are quoted in the report."""
 SHOWN_WORDS = 3
 LOAD_WORDS = 3
-"""Of FUNCTION LOAD without REPLACE."""
+"""The number of words in FUNCTION LOAD without REPLACE."""
 
 NOT_DATA = frozenset((b"PUBLISH", b"SPUBLISH", b"PING", b"REPLCONF"))
 """Stand among the changes and are none."""
@@ -59,7 +59,7 @@ class Changing:
         self._matches = selection.matches
         self._takes_all = selection.is_whole and shards.count == 1
         self._databases: set[int] = set()
-        """Those that the target is known to have."""
+        """The databases that the target is known to have."""
         name = name or marker_name(secrets.token_bytes())
         self._done = done or [-1] * shards.count
         self._place = b""
@@ -69,12 +69,12 @@ class Changing:
             for index in range(shards.count)
         ]
         self.commands = 0
-        """Those that were done, or tried."""
+        """How many commands were executed or attempted."""
         self.split = 0
         """Changes that were done by several shards."""
         self.undone = 0
         self.errors: list[str] = []
-        """Of the first that were not done."""
+        """The errors of the first commands that failed."""
 
     def do(self, change: Change, place: bytes = b"") -> None:
         """Do a change, some time before `finish` returns; `place` is what the markers tell of its end. Raises
@@ -127,7 +127,7 @@ class Changing:
             lane.note(place)
 
     def _parts(self, argv: list[bytes], positions: list[int]) -> list[list[bytes]]:
-        """A command as one for each key, if that is the same."""
+        """Split a command into one command per key, if these have the same effect."""
         step = KEY_BY_KEY.get(argv[0].upper())
         if step is None or len(positions) == 1:
             return [argv]

@@ -22,7 +22,7 @@ class CopyEnd:
         self.size = 0 if self._mark else int(head[1:])
         """The bytes of the whole copy; 0 where that is not known."""
         self.taken = 0
-        """Those that have come."""
+        """How many bytes of the copy have arrived."""
         self.is_over = not self._mark and not self.size
         self.rest = b""
         """What came behind the copy, once that is over."""
@@ -30,7 +30,7 @@ class CopyEnd:
         """What may be the beginning of the mark."""
 
     def take(self, data: bytes) -> bytes:
-        """What of the next bytes is the copy's."""
+        """Return the part of `data` that belongs to the copy."""
         if self._mark:
             data = self._tail + data
             at = data.find(self._mark)

@@ -55,7 +55,7 @@ class Batch:
 
 
 class Listener(Protocol):
-    """What hears how it goes."""
+    """Is notified when a lane's batches have been answered."""
 
     def on_done(self, batch: Batch) -> None:
         """All of a batch is answered. May raise to end it all."""
@@ -136,7 +136,7 @@ class Lane:
 
     @property
     def is_full(self) -> bool:
-        """Whether it is to be waited for."""
+        """Whether the caller must wait before it adds more commands."""
         return self._unanswered_bytes > WINDOW_BYTES
 
     @property

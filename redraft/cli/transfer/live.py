@@ -36,7 +36,7 @@ KEYSPACE = "db"
 
 
 class LiveImport:
-    """One of them."""
+    """One import from a running Redis."""
 
     def __init__(
         self,
@@ -197,7 +197,7 @@ class LiveImport:
             signal.signal(signal.SIGINT, before)
 
     def _databases(self) -> set[int]:
-        """Those here that the source's keys go to."""
+        """The target's databases that receive the source's keys."""
         with self._connect() as source:
             there = [int(name[len(KEYSPACE) :]) for name in _info(source, "keyspace")]
         return {number for number in map(self._selection.database, there) if number is not None}

@@ -23,7 +23,7 @@ NOT_ALL = 4
 """The exit status where the target did not take everything."""
 BUSY = "BUSYKEY"
 NAMED_ERRORS = 10
-"""So many are told word for word."""
+"""How many errors are quoted in the report."""
 SHOW_SECONDS = 0.2
 
 
@@ -39,9 +39,9 @@ class Loading:
         self._part = part
         self._began = self._shown_at = time.monotonic()
         self.keys = 0
-        """Those that are there now."""
+        """How many keys have been written."""
         self.kept = 0
-        """Those that were there before, and stay."""
+        """How many keys existed before and were kept."""
         self.refused = 0
         self.errors: list[str] = []
         self._asked = reach()

@@ -33,11 +33,11 @@ class Found:
     size_bytes: int = 0
     has_checksum: bool = False
     keys: Counter[int] = field(default_factory=Counter)
-    """By database, of those here."""
+    """The number of keys for each of the target's databases."""
     kinds: Counter[str] = field(default_factory=Counter)
     expire: int = 0
     over: int = 0
-    """Those of which the time is over already, which are not brought."""
+    """How many keys have expired already and are not imported."""
     libraries: int = 0
     end: int = 0
     """The byte behind it: an append-only file may go on there."""

@@ -59,9 +59,9 @@ class ReplicaLink(Thread):
         self._tell = tell
         self.copy = directory / "copy.rdb"
         self._copies = 0
-        """Those that the source has begun."""
+        """How many copies the source has begun to send."""
         self.end: CopyEnd | None = None
-        """Of the copy, while it comes."""
+        """Finds the end of the copy that is being received."""
         self.has_copy = Event()
         """Set when the copy is whole, or nothing will come any more."""
         self.changes = Spool(directory)
@@ -78,7 +78,7 @@ class ReplicaLink(Thread):
 
     @property
     def offset(self) -> int:
-        """Up to which everything has come."""
+        """The replication offset up to which everything has been received."""
         return self.began_at + self.changes.written
 
     def go_on(self, place: Place) -> None:

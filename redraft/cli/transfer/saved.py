@@ -35,11 +35,11 @@ class Saved:
         there = {number for log in self.logs for number in log.databases}
         here = {selection.database(number) for number in there}
         self.databases = {*self.found.keys, *(number for number in here if number is not None)}
-        """Those here that something comes to."""
+        """The target's databases that receive something."""
         self.commands = sum(log.commands for log in self.logs)
 
     def part(self) -> float:
-        """How much of that was taken."""
+        """The fraction of the RDB file that has been read; 1 if there is none."""
         return 1.0 if self._rdb is None else self._rdb.part
 
     def records(self) -> Iterator[tuple[int, Key | LargeKey | Library]]:

@@ -1,7 +1,7 @@
 """A Redis that takes no replicas, as those of many hosts: its keys are asked for one by one.
 
 SCAN names them, DUMP and PEXPIRETIME (before Redis 7: PTTL) tell what each is. What is written meanwhile is brought as
-it was when its turn came, or missed: who wants all of it stops the writers first.
+it was when its turn came, or missed: for a complete copy, stop the writers first.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Scanned:
         self.found = Found(written_by="keys that were asked for one by one")
 
     def part(self) -> float:
-        """How many of the keys were looked at."""
+        """The fraction of the keys that has been scanned."""
         return min(1.0, self._looked_at / max(1, sum(self._counts.values())))
 
     def records(self) -> Iterator[tuple[int, Key | LargeKey | Library]]:

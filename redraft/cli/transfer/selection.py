@@ -9,7 +9,7 @@ from redraft import glob
 
 
 class Selection:
-    """What the command line says of that."""
+    """The keys and databases that the command line selects."""
 
     def __init__(self, databases: Sequence[tuple[int, int]], patterns: Sequence[str]) -> None:
         """Pairs of a database there and one here, none for all as they are; and patterns as in KEYS, none for all

@@ -21,7 +21,8 @@ _READY = re.compile(r"Ready to accept connections on ([^,\s]+)")
 
 @contextmanager
 def served(path: Path) -> Iterator[Callable[[], NodeClient]]:
-    """What connects to it. Nobody else knows its password. Raises UserError."""
+    """Serve the directory, and yield a function that connects to it. Only this process knows the password. Raises
+    UserError."""
     password = secrets.token_hex(16)
     command = [sys.executable, "-P", "-m", "redraft", "server"]  # -P: nothing of the current directory is imported
     process = subprocess.Popen(

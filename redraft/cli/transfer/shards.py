@@ -14,8 +14,8 @@ from redraft.slots import in_ranges, key_slot
 
 
 class Shards:
-    """As they were when this was made. Slots that have moved since are reached all the same: nodes pass on what is for
-    others."""
+    """The target's shards as they were when this object was made. Slots that have moved since are reached all the same:
+    nodes pass on what is for others."""
 
     def __init__(self, reach: Reacher) -> None:
         """Raises UserError."""
@@ -47,7 +47,7 @@ class Shards:
         return next(key for key in keys if self.index_of(key) == index)
 
     def connect(self, index: int) -> NodeClient:
-        """A connection to who leads a shard now, or to another node, which passes on what it is told. Raises
+        """A connection to a shard's current leader, or to another node, which passes on what it is told. Raises
         UserError."""
         node = self._reach()
         shard = self.numbers[index]

@@ -19,7 +19,7 @@ from redraft.errors import UserError
 SILENCE_SECONDS = 60.0
 """A connection that brings no answer for so long is given up."""
 PATIENCE_SECONDS = 120.0
-"""Who reaches no node for so long gives up."""
+"""The import gives up when it reaches no node for this long."""
 PAUSE_SECONDS = 0.5
 """Between two attempts to connect."""
 
