@@ -89,7 +89,7 @@ class KeyPlaces:
 
     __slots__ = (
         "_crowded", "_deleted", "_entries", "_held", "_lists", "_ordered", "_ordered_places", "_scanned", "_swept_to",
-        "_waiting",
+        "_unplaced_runs",
     )  # fmt: skip
 
     def __init__(self, held: Callable[[Iterable[bytes]], list[bytes]]) -> None:
@@ -100,7 +100,7 @@ class KeyPlaces:
         """The parts of each list that was divided; what has come since then stands in the list."""
         self._entries = 0
         """Keys in all lists, and waiting, with those that are deleted or stand there twice."""
-        self._waiting: list[list[bytes]] = []
+        self._unplaced_runs: list[list[bytes]] = []
         self._scanned = False
         """Whether new keys do not wait."""
         self._ordered: list[bytes] | None = None
@@ -127,7 +127,7 @@ class KeyPlaces:
         if self._scanned or len(keys) <= SMALL_RUN_KEYS:
             self._place(keys)
         else:
-            self._waiting.append(keys)
+            self._unplaced_runs.append(keys)
 
     def load(self, keys: list[bytes]) -> None:
         """Fill an empty set with keys that come in the order of their slots."""
@@ -146,10 +146,10 @@ class KeyPlaces:
 
     def settle(self, keys: int) -> bool:
         """Find the places of about so many keys that wait, half a microsecond each; whether any did."""
-        if not self._waiting:
+        if not self._unplaced_runs:
             return False
-        while self._waiting and keys > 0:
-            run = self._waiting.pop()
+        while self._unplaced_runs and keys > 0:
+            run = self._unplaced_runs.pop()
             self._place(run)
             keys -= len(run)
         return True
@@ -159,7 +159,7 @@ class KeyPlaces:
         do; whether others still wait."""
         self._scanned = True
         self.settle(keys)
-        return bool(self._waiting)
+        return bool(self._unplaced_runs)
 
     def discard(self, left: int) -> None:
         """Take note that a key was deleted, and how many are left."""
@@ -212,8 +212,8 @@ class KeyPlaces:
 
     def _sweep(self) -> None:
         looked_at = 0
-        while self._waiting and looked_at < SWEPT_KEYS:
-            run = self._waiting.pop()
+        while self._unplaced_runs and looked_at < SWEPT_KEYS:
+            run = self._unplaced_runs.pop()
             looked_at += len(run)
             self._tidy(run)
             self._place(run)
@@ -234,7 +234,7 @@ class KeyPlaces:
         place where to go on, 0 at the end. Among them may be keys that were deleted a moment ago. While too many keys
         wait it is no key, and the place to ask for again."""
         self._scanned = True
-        if self.settle(DEALT_KEYS) and self._waiting:
+        if self.settle(DEALT_KEYS) and self._unplaced_runs:
             return [], max(place, 1)
         found: list[bytes] = []
         for end, keys in self._lists_from(place):
@@ -271,7 +271,7 @@ class KeyPlaces:
         place, end = first << CRC_BITS, last + 1 << CRC_BITS
         while place < end:
             found: Counter[int] = Counter()
-            if not (self.settle(COUNTED_KEYS) and self._waiting):
+            if not (self.settle(COUNTED_KEYS) and self._unplaced_runs):
                 looked_at = 0
                 next_place = end
                 for next_place, keys in self._lists_from(place):
@@ -316,8 +316,8 @@ class KeyPlaces:
         """Forget about so many keys of a set that nobody needs any more; return their number."""
         released = 0
         while released < keys and self._entries:
-            self._lists += self._waiting
-            self._waiting = []
+            self._lists += self._unplaced_runs
+            self._unplaced_runs = []
             if self._crowded:
                 self._lists += self._crowded.popitem()[1]
             taken = len(self._lists.pop())
@@ -327,8 +327,8 @@ class KeyPlaces:
 
     def check(self, keys: set[bytes]) -> None:
         """Assert the invariants, given the live keys that were added; O(n)."""
-        found = {key for run in self._waiting for key in run}
-        entries = sum(map(len, self._waiting))
+        found = {key for run in self._unplaced_runs for key in run}
+        entries = sum(map(len, self._unplaced_runs))
         for number, each in enumerate(self._lists):
             entries += len(each)
             found.update(each)
