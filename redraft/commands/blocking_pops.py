@@ -102,7 +102,7 @@ def _move(context: Context, argv: list[bytes], *, from_left: bool, to_left: bool
 @_list(
     "BLMOVE", 6, "write denyoom noscript blocking", since="6.2.0", keys=(1, 2, 1), access="RW access delete; RW insert",
     summary="Move an element from one list to another, or wait for one",
-    syntax="source destination wherefrom=(LEFT|RIGHT) whereto=(LEFT|RIGHT) timeout", events=lists.moved,
+    syntax="source destination wherefrom=(LEFT|RIGHT) whereto=(LEFT|RIGHT) timeout", events=lists.move_events,
 )  # fmt: skip
 def blmove(context: Context, argv: list[bytes]) -> Any:
     return _move(context, argv, from_left=lists.is_left(argv[3]), to_left=lists.is_left(argv[4]))
@@ -112,7 +112,7 @@ def blmove(context: Context, argv: list[bytes]) -> Any:
     "BRPOPLPUSH", 4, "write denyoom noscript blocking", since="2.2.0", keys=(1, 2, 1),
     access="RW access delete; RW insert", summary="Move a list's last element to the head of another, or wait for one",
     syntax="source destination timeout", history="6.0.0 The timeout may have a fraction",
-    deprecated="6.2.0 `BLMOVE` with the `RIGHT` and `LEFT` arguments", events=lists.moved,
+    deprecated="6.2.0 `BLMOVE` with the `RIGHT` and `LEFT` arguments", events=lists.move_events,
 )  # fmt: skip
 def brpoplpush(context: Context, argv: list[bytes]) -> Any:
     return _move(context, argv, from_left=False, to_left=True)
@@ -122,7 +122,7 @@ def brpoplpush(context: Context, argv: list[bytes]) -> Any:
     "BLMPOP", -5, "write blocking movablekeys", since="7.0.0", find_keys=numkeys_at(2), access="RW access delete",
     summary="Take elements out of the first list that has some, or wait for some",
     complexity="O(N+M) where N is the number of keys and M the number of elements taken.",
-    syntax="timeout numkeys key... where=(LEFT|RIGHT) [COUNT count]", events=lists.popped,
+    syntax="timeout numkeys key... where=(LEFT|RIGHT) [COUNT count]", events=lists.pop_events,
 )  # fmt: skip
 def blmpop(context: Context, argv: list[bytes]) -> Any:
     keys, count, left = lists.several_options(argv, 2)
@@ -173,7 +173,7 @@ def bzpopmax(context: Context, argv: list[bytes]) -> Any:
     "BZMPOP", -5, "write blocking movablekeys", since="7.0.0", find_keys=numkeys_at(2), access="RW access delete",
     summary="Take members out of the first sorted set that has some, or wait for some",
     complexity="O(M*log(N)) where M is the number of members popped and N that of the sorted set.",
-    syntax="timeout numkeys key... where=(MIN|MAX) [COUNT count]", events=sorted_set_pops.popped,
+    syntax="timeout numkeys key... where=(MIN|MAX) [COUNT count]", events=sorted_set_pops.pop_events,
 )  # fmt: skip
 def bzmpop(context: Context, argv: list[bytes]) -> Any:
     keys, count, highest = sorted_set_pops.several_options(argv, 2)

@@ -54,7 +54,7 @@ def unlink(context: Context, argv: list[bytes]) -> Any:
     for key in argv[1:]:
         value = context.get(key)
         if value is not None:
-            context.db.graveyard.unlinked(value)
+            context.db.graveyard.on_unlinked(value)
     return del_(context, argv)
 
 
@@ -121,7 +121,7 @@ def _rename(context: Context, source: bytes, target: bytes, *, overwrite: bool) 
     return True
 
 
-def _renamed(call: Call) -> None:
+def _rename_events(call: Call) -> None:
     source, target = call.argv[1:]
     if call.changed:
         call.tell_of_other("rename_from", source, "rename_to", target, call.database)
@@ -129,7 +129,7 @@ def _renamed(call: Call) -> None:
 
 @command(
     "RENAME", 3, "write", group="generic", since="1.0.0", summary="Rename a key, over another if need be",
-    keys=(1, 2, 1), access="RW access delete; OW update", acl="keyspace", syntax="key newkey", events=_renamed,
+    keys=(1, 2, 1), access="RW access delete; OW update", acl="keyspace", syntax="key newkey", events=_rename_events,
 )  # fmt: skip
 def rename(context: Context, argv: list[bytes]) -> Any:
     _rename(context, argv[1], argv[2], overwrite=True)
@@ -139,13 +139,13 @@ def rename(context: Context, argv: list[bytes]) -> Any:
 @command(
     "RENAMENX", 3, "write fast", group="generic", since="1.0.0", summary="Rename a key unless the new name is taken",
     keys=(1, 2, 1), access="RW access delete; OW insert", acl="keyspace", syntax="key newkey",
-    history="3.2.0 Both names may be the same", events=_renamed,
+    history="3.2.0 Both names may be the same", events=_rename_events,
 )  # fmt: skip
 def renamenx(context: Context, argv: list[bytes]) -> Any:
     return int(_rename(context, argv[1], argv[2], overwrite=False))
 
 
-def _copied(call: Call) -> None:
+def _copy_events(call: Call) -> None:
     """Emit the events of COPY. The target counts as a new key even if it replaces one."""
     for place in call.changed:
         call.was_there.discard(place)
@@ -156,7 +156,7 @@ def _copied(call: Call) -> None:
     "COPY", -3, "write denyoom", group="generic", since="6.2.0", summary="Copy a key's value to another key",
     complexity="O(N) where N is the number of members of a collection, O(1) for a string.",
     keys=(1, 2, 1), access="RO access; OW update", acl="keyspace",
-    syntax="source destination [DB destination-db] [REPLACE]", events=_copied, traits="reaches_others",
+    syntax="source destination [DB destination-db] [REPLACE]", events=_copy_events, traits="reaches_others",
 )  # fmt: skip
 def copy(context: Context, argv: list[bytes]) -> Any:
     source, target = argv[1], argv[2]
@@ -187,14 +187,15 @@ def copy(context: Context, argv: list[bytes]) -> Any:
     return 1
 
 
-def _moved(call: Call) -> None:
+def _move_events(call: Call) -> None:
     if call.changed:
         call.tell_of_other("move_from", call.argv[1], "move_to", call.argv[1], int(call.argv[2]))
 
 
 @command(
     "MOVE", 3, "write fast", group="generic", since="1.0.0", summary="Move a key to another database",
-    keys=(1, 1, 1), access="RW access update", acl="keyspace", syntax="key db", events=_moved, traits="reaches_others",
+    keys=(1, 1, 1), access="RW access update", acl="keyspace", syntax="key db", events=_move_events,
+    traits="reaches_others",
 )  # fmt: skip
 def move(context: Context, argv: list[bytes]) -> Any:
     key = argv[1]

@@ -191,14 +191,14 @@ def rpop(context: Context, argv: list[bytes]) -> Any:
     return _pop(context, argv, left=False)
 
 
-def popped(call: Call) -> None:
+def pop_events(call: Call) -> None:
     """The events of LMPOP and BLMPOP."""
     _, _, left = several_options(call.argv, 1 + call.argv[0].lower().startswith(b"b"))
     for _, key in call.changed:
         call.tell("l lpop" if left else "l rpop", key)
 
 
-def moved(call: Call) -> None:
+def move_events(call: Call) -> None:
     """The events of LMOVE, RPOPLPUSH and their blocking forms."""
     sides = call.argv[3:5] if len(call.argv) > 4 else (b"RIGHT", b"LEFT")
     if call.changed:
@@ -210,7 +210,7 @@ def moved(call: Call) -> None:
     "LMPOP", -4, "write movablekeys", since="7.0.0", find_keys=numkeys_at(1), access="RW access delete",
     complexity="O(N+M) where N is the number of keys and M the number of elements taken.",
     summary="Take elements out of the first list that has some",
-    syntax="numkeys key... where=(LEFT|RIGHT) [COUNT count]", events=popped,
+    syntax="numkeys key... where=(LEFT|RIGHT) [COUNT count]", events=pop_events,
 )  # fmt: skip
 def lmpop(context: Context, argv: list[bytes]) -> Any:
     keys, count, left = several_options(argv, 1)
@@ -223,7 +223,7 @@ def lmpop(context: Context, argv: list[bytes]) -> Any:
 @_list(
     "LMOVE", 5, "write denyoom", since="6.2.0", keys=(1, 2, 1), access="RW access delete; RW insert",
     summary="Move an element from an end of one list to an end of another",
-    syntax="source destination wherefrom=(LEFT|RIGHT) whereto=(LEFT|RIGHT)", events=moved,
+    syntax="source destination wherefrom=(LEFT|RIGHT) whereto=(LEFT|RIGHT)", events=move_events,
 )  # fmt: skip
 def lmove(context: Context, argv: list[bytes]) -> Any:
     return move(context, argv[1], argv[2], from_left=is_left(argv[3]), to_left=is_left(argv[4]))
@@ -232,7 +232,7 @@ def lmove(context: Context, argv: list[bytes]) -> Any:
 @_list(
     "RPOPLPUSH", 3, "write denyoom", since="1.2.0", keys=(1, 2, 1), access="RW access delete; RW insert",
     summary="Move a list's last element to the head of another", syntax="source destination",
-    deprecated="6.2.0 `LMOVE` with the `RIGHT` and `LEFT` arguments", events=moved,
+    deprecated="6.2.0 `LMOVE` with the `RIGHT` and `LEFT` arguments", events=move_events,
 )  # fmt: skip
 def rpoplpush(context: Context, argv: list[bytes]) -> Any:
     return move(context, argv[1], argv[2], from_left=False, to_left=True)

@@ -86,14 +86,14 @@ def _remove(context: Context, key: bytes, members: list[bytes]) -> int:
     return removed
 
 
-def _moved(call: Call) -> None:
+def _move_events(call: Call) -> None:
     for _, key in call.changed:
         call.tell("s srem" if key == call.argv[1] else "s sadd", key)
 
 
 @_set(
     "SMOVE", 4, "write fast", since="1.0.0", summary="Move a member from one set to another",
-    keys=(1, 2, 1), access="RW access delete; RW insert", syntax="source destination member", events=_moved,
+    keys=(1, 2, 1), access="RW access delete; RW insert", syntax="source destination member", events=_move_events,
 )  # fmt: skip
 def smove(context: Context, argv: list[bytes]) -> Any:
     source, target, member = argv[1:]

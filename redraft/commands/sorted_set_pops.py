@@ -118,7 +118,7 @@ def _zpop(context: Context, argv: list[bytes], *, highest: bool) -> Any:
     return Pairs(pop(context, argv[1], count, highest=highest))
 
 
-def popped(call: Call) -> None:
+def pop_events(call: Call) -> None:
     """The events of ZMPOP and BZMPOP."""
     _, _, highest = several_options(call.argv, 1 + call.argv[0].lower().startswith(b"b"))
     for _, key in call.changed:
@@ -128,7 +128,8 @@ def popped(call: Call) -> None:
 @command(
     "ZMPOP", -4, "write movablekeys", group="sorted-set", since="7.0.0", complexity=_PER_MEMBER,
     summary="Take members out of the first sorted set that has some", find_keys=numkeys_at(1),
-    access="RW access delete", acl="sortedset", syntax="numkeys key... where=(MIN|MAX) [COUNT count]", events=popped,
+    access="RW access delete", acl="sortedset", syntax="numkeys key... where=(MIN|MAX) [COUNT count]",
+    events=pop_events,
 )  # fmt: skip
 def zmpop(context: Context, argv: list[bytes]) -> Any:
     keys, count, highest = several_options(argv, 1)

@@ -33,7 +33,7 @@ _ZADD_WORDS = frozenset((b"nx", b"xx", b"gt", b"lt", b"ch", b"incr"))
 _zset = partial(command, group="sorted-set", acl="sortedset", keys=(1, 1, 1))
 
 
-def _added(call: Call) -> None:
+def _zadd_events(call: Call) -> None:
     words = [word.lower() for word in call.argv[2:]]
     increments = b"incr" in takewhile(_ZADD_WORDS.__contains__, words)
     for _, key in call.changed:
@@ -44,7 +44,7 @@ def _added(call: Call) -> None:
     "ZADD", -4, "write denyoom fast", since="1.2.0", summary="Add members to a sorted set, or change their scores",
     complexity=_PER_MEMBER, access="RW update",
     syntax="key condition=[NX|XX]^3.0.2 comparison=[GT|LT]^6.2.0 change=[CH]^3.0.2 increment=[INCR]^3.0.2 {score "
-    "member}...", history="2.4.0 Takes several members", events=_added,
+    "member}...", history="2.4.0 Takes several members", events=_zadd_events,
 )  # fmt: skip
 def zadd(context: Context, argv: list[bytes]) -> Any:
     if len(argv) == 4:

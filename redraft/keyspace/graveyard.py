@@ -46,7 +46,7 @@ class Graveyard:
             self._dead.append((value, objects))
             self.pending_objects += objects
 
-    def unlinked(self, value: AnyValue) -> None:
+    def on_unlinked(self, value: AnyValue) -> None:
         """UNLINK lets go of a value: it counts as Redis counts it, also where it is too small to be freed in slices."""
         self.freed_objects += _pieces(value) > MANY_PIECES and len(value) <= LARGE_MEMBERS
 

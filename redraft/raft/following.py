@@ -62,7 +62,7 @@ class Following:
                 self._confs.truncate(first_new)
                 self.follow_confs(message.entries[first_new - last - 1 :])
             log.committed = Index(max(log.committed, min(message.commit, last)))
-            self._compared(last)
+            self._on_matched(last)
             return self._acknowledge(message, last)
         if message.prev_index < log.committed:
             # All of it was let go here, so the leader must compare.
@@ -98,7 +98,7 @@ class Following:
                 log.restore(meta)
                 self.snapshot = meta
                 self._confs.restore(meta.index, meta.conf)
-            self._compared(meta.index)
+            self._on_matched(meta.index)
         elif log.contradicts(meta.index, meta.term):
             raise self._diverged(message.sender, message.term, meta.index)
         return self._acknowledge(message, log.committed)
@@ -109,7 +109,7 @@ class Following:
         if self._forgetting.forgetful and index:
             self._forgetting.on_reached(Position(self._log.known_term(index), index))
 
-    def _compared(self, index: Index) -> None:
+    def _on_matched(self, index: Index) -> None:
         """This log was found to match the leader's up to `index`."""
         self.matched = max(self.matched, index)
         self.look_whether_whole()

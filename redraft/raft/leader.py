@@ -265,7 +265,7 @@ class Leader:
         )  # fmt: skip
         progress.commit_sent = log.applying
         if entries:
-            progress.sent(entries[-1].index, sum(len(entry.data) for entry in entries))
+            progress.on_sent(entries[-1].index, sum(len(entry.data) for entry in entries))
         elif progress.state is ProgressState.PROBE:
             progress.awaiting = True
 
@@ -372,7 +372,7 @@ class Leader:
 
     def on_append_reply(self, message: AppendReply) -> None:
         """A follower has taken entries, or refused them."""
-        progress = self._heard(message)
+        progress = self._on_reply(message)
         if progress is None:
             return
         if message.rejected:
@@ -437,7 +437,7 @@ class Leader:
     def on_heartbeat_reply(self, message: HeartbeatReply) -> None:
         """A follower is there; if it lacks entries that were sent long ago, they may have been lost."""
         sender = message.sender
-        progress = self._heard(message)
+        progress = self._on_reply(message)
         if progress is None:
             return
         progress.awaiting = False
@@ -455,7 +455,7 @@ class Leader:
             # It was asked for already; but the driver may just have brought one that an earlier leadership wanted.
             self.wanting_snapshot.append(sender)
 
-    def _heard(self, message: AppendReply | HeartbeatReply) -> Progress | None:
+    def _on_reply(self, message: AppendReply | HeartbeatReply) -> Progress | None:
         progress = self.followers.get(message.sender)
         if progress is not None:
             progress.active = True

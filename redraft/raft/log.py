@@ -202,7 +202,7 @@ class Log:
         self._unstable = [entry for entry in self._unstable if entry.index > index]
         self.stable = Index(max(self.stable, index))
 
-    def storage_restored(self, meta: SnapshotMeta) -> None:
+    def on_storage_restored(self, meta: SnapshotMeta) -> None:
         """The storage begins with the snapshot now."""
         if self._restored is not None and self._restored.index == meta.index:
             self._restored = None

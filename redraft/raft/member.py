@@ -608,7 +608,7 @@ class RaftNode:
         if ready.hard_state is not None and ready.must_sync:
             self._persisted = ready.hard_state
         if ready.snapshot is not None:
-            self._log.storage_restored(ready.snapshot)
+            self._log.on_storage_restored(ready.snapshot)
         if ready.entries:
             self._log.stable_to(ready.entries[-1].index, ready.log_epoch)
         if ready.must_sync:

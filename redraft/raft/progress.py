@@ -91,7 +91,7 @@ class Progress:
         """Messages with entries that are not answered yet."""
         return len(self._inflight)
 
-    def sent(self, last: Index, size_bytes: int) -> None:
+    def on_sent(self, last: Index, size_bytes: int) -> None:
         """Entries up to `last` were sent."""
         if self.state is ProgressState.REPLICATE:
             self._inflight.append((last, size_bytes))

@@ -208,7 +208,7 @@ class SnapshotReceiver:
     def _in_a_thread(self, run: Callable[[], None], done: Callable[[], None]) -> None:
         """Have `run` done in a thread, then `done` in a tick if it went well and the connection is still there."""
         self.is_being_read = self._node.reads_snapshot = True
-        self._node.jobs.add(partial(self._run, run), partial(self._ran, done))
+        self._node.jobs.add(partial(self._run, run), partial(self._on_job_done, done))
 
     def _run(self, run: Callable[[], None]) -> None:
         try:
@@ -216,7 +216,7 @@ class SnapshotReceiver:
         except (StorageError, OSError) as error:
             self._error = reason_of(error)
 
-    def _ran(self, done: Callable[[], None]) -> None:
+    def _on_job_done(self, done: Callable[[], None]) -> None:
         self.is_being_read = self._node.reads_snapshot = False
         session = self._session
         if self._error:
@@ -246,7 +246,7 @@ class SnapshotReceiver:
     def _maybe_prepare(self) -> None:
         assert self._files is not None
         if self._files.is_whole():
-            self._in_a_thread(self._prepare, self._prepared)
+            self._in_a_thread(self._prepare, self._on_prepared)
 
     def _prepare(self) -> None:
         assert self._files is not None
@@ -254,7 +254,7 @@ class SnapshotReceiver:
         self._files.sync()
         self._storage.prepare(self._contents.meta)
 
-    def _prepared(self) -> None:
+    def _on_prepared(self) -> None:
         assert self._contents is not None
         self._node.prepared_snapshot = self._contents.meta.index
         self._session.answer(OK)

@@ -292,6 +292,6 @@ def test_a_snapshot_takes_the_place_of_everything() -> None:
     assert log.take_committed(MUCH) == []
     storage.restore(meta)
     storage.write(None, log.take_unstable())
-    log.storage_restored(meta)
+    log.on_storage_restored(meta)
     log.stable_to(Index(10), log.epoch)
     assert indexes(log.take_committed(MUCH)) == [10]

@@ -70,7 +70,7 @@ class ChangeLane:
             try:
                 self._put()
             except UserError as error:
-                self._lost(error)
+                self._on_lost(error)
 
     def wait(self) -> None:
         """Wait until all that was sent is done. Raises UserError."""
@@ -85,7 +85,7 @@ class ChangeLane:
                 if self._take_answers():
                     return
             except UserError as error:
-                self._lost(error)
+                self._on_lost(error)
                 if time.monotonic() - began > PATIENCE_SECONDS:
                     raise UserError(f"{error}; the target does not answer any more", exit_code=NO_ANSWER) from error
                 time.sleep(PAUSE_SECONDS)
@@ -102,7 +102,7 @@ class ChangeLane:
             if not str(error).removeprefix("redraft: ").startswith(AGAIN):
                 raise
         except UserError as error:
-            self._lost(error)
+            self._on_lost(error)
 
     def _make_mark(self) -> None:
         self._number += 1
@@ -120,7 +120,7 @@ class ChangeLane:
             self._node.close()
             self._node = None
 
-    def _lost(self, error: UserError) -> None:
+    def _on_lost(self, error: UserError) -> None:
         """Raises the error if trying again does not help."""
         if error.exit_code != NO_ANSWER:
             raise error

@@ -72,11 +72,11 @@ class Target:
                 try:
                     take(lane)
                 except BrokenLaneError as error:
-                    self._lost(lane, str(error))
+                    self._on_lost(lane, str(error))
         now = time.monotonic()
         for lane in opened.values():
             if lane.socket is not None and not lane.is_idle and now - lane.heard_at > SILENCE_SECONDS:
-                self._lost(lane, f"no answer for {SILENCE_SECONDS:.0f} s")
+                self._on_lost(lane, f"no answer for {SILENCE_SECONDS:.0f} s")
 
     def _open(self, lane: Lane) -> None:
         try:
@@ -84,9 +84,9 @@ class Target:
         except (OSError, UserError) as error:
             if isinstance(error, UserError) and error.exit_code != NO_ANSWER:
                 raise
-            self._lost(lane, str(error).removeprefix("redraft: "))
+            self._on_lost(lane, str(error).removeprefix("redraft: "))
 
-    def _lost(self, lane: Lane, why: str) -> None:
+    def _on_lost(self, lane: Lane, why: str) -> None:
         """A lane is opened anew after a pause, unless that has not helped for long. Raises UserError."""
         lane.hang_up()
         if time.monotonic() - lane.advanced_at > PATIENCE_SECONDS:
