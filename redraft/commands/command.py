@@ -126,8 +126,8 @@ class Command:
     categories: frozenset[str] = frozenset()
     tips: tuple[str, ...] = ()
     run: RunHandler | None = None
-    """Executes several calls in a row at once, for the same replies in less time; None if these are not for it. That of a
-    tried command may execute the first few only (`shard.trial.Trial.begin_call`)."""
+    """Executes several calls in a row at once, for the same replies in less time; returns None if it does not apply to
+    them. For a tried command it may execute only the first few (`shard.trial.Trial.begin_call`)."""
     level: int = FIRST
     """The feature level that it came with (`levels`)."""
     internal: bool = False
