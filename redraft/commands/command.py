@@ -136,8 +136,8 @@ class Command:
     categories: frozenset[str] = frozenset()
     tips: tuple[str, ...] = ()
     run: RunHandler | None = None
-    """Executes several calls in a row at once, for the same replies in less time; None if these are not for it. That
-    of a tried command may execute the first few only (`shard.trial.Trial.begin_call`)."""
+    """Executes several calls in a row at once, for the same replies in less time; returns None if it does not apply to
+    them. For a tried command it may execute only the first few (`shard.trial.Trial.begin_call`)."""
     level: int = FIRST
     """The feature level that it came with (`levels`)."""
     internal: bool = False
@@ -178,7 +178,7 @@ class Command:
     blocking: bool = field(init=False)
     """Whether it may wait for its keys (see `blocks`)."""
     tried: bool = field(init=False)
-    """A trait, too."""
+    """Whether the leader executes the command on trial (`shard.trial`); set from its traits."""
     needs_leader: bool = field(init=False)
     """Whether only the leader can execute it: data, the watching of it, and who the members are."""
     goes_alone: bool = field(init=False)

@@ -45,7 +45,7 @@ class Following:
         self._confs = confs
         self._forgetting = forgetting
         self.matched = Index(0)
-        """As far as this term's leader has compared its log with this one."""
+        """The index up to which this log is known to match that of this term's leader."""
         self.snapshot: SnapshotMeta | None = None
         """One that was accepted, until a Ready hands it out."""
 
@@ -62,7 +62,7 @@ class Following:
                 self._confs.truncate(first_new)
                 self.follow_confs(message.entries[first_new - last - 1 :])
             log.committed = Index(max(log.committed, min(message.commit, last)))
-            self._compared(last)
+            self._on_matched(last)
             return self._acknowledge(message, last)
         if message.prev_index < log.committed:
             # All of it was let go here, so the leader must compare.
@@ -98,19 +98,19 @@ class Following:
                 log.restore(meta)
                 self.snapshot = meta
                 self._confs.restore(meta.index, meta.conf)
-            self._compared(meta.index)
+            self._on_matched(meta.index)
         elif log.contradicts(meta.index, meta.term):
             raise self._diverged(message.sender, message.term, meta.index)
         return self._acknowledge(message, log.committed)
 
     def look_whether_whole(self) -> None:
-        """What this member has forgotten may be here again, and durable: what is not may be forgotten once more."""
+        """Check whether a forgetful member has caught up. Only durable entries count: others could be lost again."""
         index = min(self.matched, self._log.durable)
         if self._forgetting.forgetful and index:
             self._forgetting.on_reached(Position(self._log.known_term(index), index))
 
-    def _compared(self, index: Index) -> None:
-        """This log is as the leader's up to `index`."""
+    def _on_matched(self, index: Index) -> None:
+        """This log was found to match the leader's up to `index`."""
         self.matched = max(self.matched, index)
         self.look_whether_whole()
 

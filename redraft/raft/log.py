@@ -35,7 +35,7 @@ class LogStorage(Protocol):
 
 
 class Log:
-    """One member's view."""
+    """One member's view of the log, durable or not."""
 
     def __init__(self, storage: LogStorage, committed: Index, applied: Index) -> None:
         self._storage = storage
@@ -202,7 +202,7 @@ class Log:
         self._unstable = [entry for entry in self._unstable if entry.index > index]
         self.stable = Index(max(self.stable, index))
 
-    def storage_restored(self, meta: SnapshotMeta) -> None:
+    def on_storage_restored(self, meta: SnapshotMeta) -> None:
         """The storage begins with the snapshot now."""
         if self._restored is not None and self._restored.index == meta.index:
             self._restored = None

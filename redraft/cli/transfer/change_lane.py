@@ -1,8 +1,8 @@
 """Changes on their way to one shard: each is done once, and in its order, also when the connection breaks.
 
 A batch of changes is one transaction, whose last word sets a key of its own, the *marker*, to the batch's number and to
-the place where it ends. One batch at a time is unanswered; meanwhile the next is made. Who does not know whether it was
-done looks at the marker.
+the place where it ends. One batch at a time is unanswered; meanwhile the next is made. After a broken connection the
+lane reads the marker to learn whether the batch was executed.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ MARKER_MS = 24 * 3600 * 1000
 
 
 class ChangeLane:
-    """The road to one shard."""
+    """The connection that carries changes to one shard."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class ChangeLane:
             try:
                 self._put()
             except UserError as error:
-                self._lost(error)
+                self._on_lost(error)
 
     def wait(self) -> None:
         """Wait until all that was sent is done. Raises UserError."""
@@ -85,7 +85,7 @@ class ChangeLane:
                 if self._take_answers():
                     return
             except UserError as error:
-                self._lost(error)
+                self._on_lost(error)
                 if time.monotonic() - began > PATIENCE_SECONDS:
                     raise UserError(f"{error}; the target does not answer any more", exit_code=NO_ANSWER) from error
                 time.sleep(PAUSE_SECONDS)
@@ -102,7 +102,7 @@ class ChangeLane:
             if not str(error).removeprefix("redraft: ").startswith(AGAIN):
                 raise
         except UserError as error:
-            self._lost(error)
+            self._on_lost(error)
 
     def _make_mark(self) -> None:
         self._number += 1
@@ -120,7 +120,7 @@ class ChangeLane:
             self._node.close()
             self._node = None
 
-    def _lost(self, error: UserError) -> None:
+    def _on_lost(self, error: UserError) -> None:
         """Raises the error if trying again does not help."""
         if error.exit_code != NO_ANSWER:
             raise error
