@@ -19,12 +19,12 @@ class Refusal:
     reason: str
     context: str
     name: str
-    """What was to be used: of a refused password, the command."""
+    """What the client tried to use; for a refused password, the command."""
     user: bytes
     client: str
-    """As CLIENT LIST shows the last one."""
+    """The last client that was refused, as CLIENT LIST shows it."""
     time_ms: int
-    """Monotonic, of the last one."""
+    """The monotonic time of the last refusal."""
     count: int = 1
 
 
@@ -35,7 +35,7 @@ class AccessLog:
         self.entries: deque[Refusal] = deque(maxlen=MOST_ENTRIES)
 
     def add(self, refusal: Refusal) -> None:
-        """Somebody was refused."""
+        """Record a refusal."""
         for entry in self.entries:
             alike = (entry.reason, entry.context, entry.name, entry.user) == (
                 refusal.reason, refusal.context, refusal.name, refusal.user

@@ -18,7 +18,7 @@ from redraft.settings import Settings
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     settings: Settings
     room: Room
@@ -27,7 +27,7 @@ class Host(Protocol):
 
 
 class Admission:
-    """The refusals of one node."""
+    """Decides which commands a node refuses."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -65,6 +65,6 @@ class Admission:
             raise CommandError(self._host.room.refusal)
 
     def _is_enabled(self, session: Session, option: str) -> bool:
-        """Whether a session may call commands that an option lets only some call."""
+        """Whether a session may call the commands that an option restricts."""
         allowed = getattr(self._host.settings, option.replace("-", "_"))
         return allowed == "yes" or (allowed == "local" and session.is_local())

@@ -1,6 +1,6 @@
 """Commands at a node that may not serve data: it does not lead, or is not sure that it does.
 
-Which of them need another node is the resolver's to say (`resolver`). Here those are gathered that a client has sent in
+The `resolver` decides which of them need another node. This module gathers the commands that a client has sent in
 a row and that can go together, since they then cost one message each way, or one question for all. Reads go with a
 command for the leader that stands before or behind them, which costs less than to go apart. A command that may wait
 goes alone; a read that does (XREAD) waits here, where it outlives the leader.
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     bundles: Bundles
     forwarding: Forwarding
@@ -59,7 +59,7 @@ JOINS = {
     Where.OWN_DATA: (Where.OWN_DATA,),
     Where.LEADER: (Where.INDEX, Where.OWN_DATA, Where.LEADER),
 }
-"""Which commands may be sent together: by what becomes of the first one, what may become of those behind it."""
+"""For each destination of a first command, the destinations of the commands that may be sent along with it."""
 
 _MAY_WAIT = (Where.INDEX, Where.LEADER)
 
@@ -114,8 +114,7 @@ class Away:
         self._send(where, gathered)
 
     def _route_run(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> bool:
-        """Take a chunk that is one command again and again, if it is: a pipeline of reads or of writes, or a single
-        command. Whether it was."""
+        """Route a chunk that calls only one command, once or in a pipeline. Returns whether it did."""
         node = self._node
         command = node.table.lookup_run(commands) if commands else None
         if command is None or command.goes_alone:

@@ -42,7 +42,7 @@ LOOK_TICKS = 5
 
 
 class Side(Protocol):
-    """What is asked of a node's side of a shard."""
+    """What this module needs from a node's side of a shard."""
 
     clocks: Clocks
     leadership: Leadership
@@ -51,7 +51,7 @@ class Side(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     clock: Clock
     config: ConfigGroup
@@ -69,7 +69,8 @@ class Balance:
         self._since_ns: dict[GroupId, int] = {}
         """Since when this node leads each shard, or has tried to hand it over last."""
         self._homes: tuple[int, dict[NodeId, dict[GroupId, NodeId]]] = (0, {})
-        """By which version of the table, and what they are, by the node that is left out."""
+        """The cached homes: the table version that they were computed for, and the homes by the node that is left
+        out."""
 
     def homes(self, without: NodeId = NO_NODE) -> dict[GroupId, NodeId]:
         """The node that should lead each shard, if one node cannot."""
@@ -82,7 +83,7 @@ class Balance:
         return self._homes[1][without]
 
     def tick(self) -> None:
-        """A Raft tick: hand over what has its home elsewhere."""
+        """A Raft tick: hand over the shards whose home is another node."""
         self._ticks = (self._ticks + 1) % LOOK_TICKS
         if self._ticks or len(self._node.sides) == 1:
             return

@@ -56,13 +56,13 @@ FOLLOW_MS = 5000
 
 
 class Refuses(Protocol):
-    """Has other nodes ask again what they have passed on."""
+    """Refuses forwarded commands, so that their nodes send them again."""
 
     def refuse(self, guest: Session) -> bool: ...
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     clock: Clock
     desk: Desk
@@ -79,7 +79,7 @@ class Host(Protocol):
 
 
 class Taker(NamedTuple):
-    """Who gets the reply of a blocking command in a batch."""
+    """Receives the reply of a blocking command in a batch."""
 
     session: Session
     token: int
@@ -96,8 +96,7 @@ class Asked(NamedTuple):
     began_ms: int
     """When the wait began under an earlier leader, by the state's time; 0 if it began under this one."""
     ends: Any = NO_REPLY
-    """What its client is answered in place of waiting on: somebody has unblocked it while no leader could end the
-    wait."""
+    """The reply that ends the wait, if the client was unblocked while no leader could end it."""
 
 
 class Blocking:
@@ -192,15 +191,15 @@ class Blocking:
             shard.add_write(None, self._unblock, argv, 0)
 
     def on_leadership_lost(self) -> None:
-        """Nobody is served by this node any more."""
+        """This node has lost leadership, and can no longer serve blocked clients."""
         self.begin_reads_again()
         for token in list(self._sessions):
             if token not in self._following:
                 self._lose(token)
 
     def begin_reads_again(self, are_concerned: Callable[[list[bytes]], bool] = bool) -> None:
-        """Have reads that block here look again, if their keys are concerned: this node leads no more, gets other data,
-        or slots have moved. No log knows of their waits."""
+        """Have reads that block here look again, if their keys are concerned: this node no longer leads, gets other
+        data, or slots have moved. No log knows of their waits."""
         keyspace = self._node.shard.keyspace
         for token in list(self._sessions):
             waiter = keyspace.waiters.by_token.get(token)
@@ -209,7 +208,7 @@ class Blocking:
                 self._begin_again(token, waiter)
 
     def _lose(self, token: int) -> None:
-        """This node leads no more, so it cannot end a wait that it has begun: follow the log."""
+        """This node no longer leads, so it cannot end a wait that it has begun: follow the log."""
         asked = self._asked.get(token)
         session = self._forget(token)
         if session is not None:
@@ -239,7 +238,7 @@ class Blocking:
         self._node.desk.unblock(session, NO_REPLY)
 
     def expect_elsewhere(self, token: int) -> None:
-        """A wait of this name may begin at the leader."""
+        """Note that a wait with this token may begin at the leader."""
         self._elsewhere[token] = NO_REPLY
 
     def expect_no_more(self, token: int) -> Any:
@@ -301,7 +300,7 @@ class Blocking:
             ):
                 self._node.observer.on_slow(
                     session, asked.command, asked.argv, 0
-                )  # to wait takes no time of the node's
+                )  # waiting does not count as execution time
             self._node.desk.unblock(session, reply)
 
     def _forget(self, token: int) -> Session | None:

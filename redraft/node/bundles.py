@@ -7,7 +7,7 @@ without a client, for which the leader keeps a guest as for any other; and its a
 
 Whoever shares a bundle waits for all of it, so only short runs of commands that take about the same time are put into
 one. Where a bundle cannot be sent at once, or is refused, its clients' writes go on as requests of their own
-(`forwarding`): only there is known what becomes of a client that has nobody to ask.
+(`forwarding`): only that module handles clients that have no leader to ask.
 
 Invariants (`check`): a session is in one bundle at most, and blocked meanwhile; a carrier has one bundle at a time.
 """
@@ -36,7 +36,7 @@ WAITS = Blocked("leader")
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     desk: Desk
     shard: Shard
@@ -66,7 +66,7 @@ class Bundles:
             self.gathered[key] = [(session, commands, packed)]
 
     def begin_again(self) -> None:
-        """Slots are other shards' now: what was gathered is looked at anew, each client's by itself (`forwarding`)."""
+        """Slots have moved: route the gathered writes again, each client's separately (`forwarding`)."""
         gathered, self.gathered = self.gathered, {}
         for shares in gathered.values():
             self._part(shares, NOBODY)

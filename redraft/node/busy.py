@@ -52,7 +52,7 @@ LOOK_NS = 10_000_000
 
 
 class RunsCommands(Protocol):
-    """Who executes commands that concern their session or the node."""
+    """Executes the commands that concern their session or the node."""
 
     def session_reply(self, session: Session, command: Command, argv: list[bytes], permission: None) -> Any: ...
 
@@ -60,7 +60,7 @@ class RunsCommands(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     admission: Admission
     clock: Clock
@@ -86,7 +86,7 @@ class Busy:
     def __init__(self, node: Host) -> None:
         self._node = node
         self.look: Callable[[], None] = lambda: None
-        """Looks at the sockets of clients, and hands what they have sent to `receive`; the server's."""
+        """Polls the clients' sockets and hands their input to `receive`; the server sets it."""
         self.caller = 0
         """The id of the client whose command was looked at last. If that command is a script which only reads, it runs
         at once, and commands that the client has sent behind it are still to be looked at."""
@@ -100,7 +100,7 @@ class Busy:
         self._stops = False
         """Whether the node is about to stop."""
         self.gives_up = False
-        """Whether it waits for no script any more: nothing may be executed of one that has ended since."""
+        """Whether the node has stopped waiting for scripts. A script that ends after that must have no effect."""
         self._began_ns = self._next_look_ns = self._progressed_ns = 0
 
     def begin(self, call: list[bytes], has_written: Callable[[], bool] | None = None) -> None:
@@ -112,7 +112,7 @@ class Busy:
         self._began_ns = 0
 
     def end(self) -> None:
-        """It has ended."""
+        """The script has ended."""
         self._has_written = None
 
     def step(self) -> None:
@@ -149,7 +149,7 @@ class Busy:
         return self._call[0][:1] in b"fF"
 
     def running(self) -> Map | None:
-        """What FUNCTION STATS tells of the function that runs. Raises CommandError for a script that is none."""
+        """What FUNCTION STATS reports about the running function. Raises CommandError if an EVAL script is running."""
         if self._has_written is None:
             return None
         if not self._runs_function():
@@ -158,8 +158,8 @@ class Busy:
         return Map([(b"name", self._call[1]), (b"command", self._call), (b"duration_ms", took_ms)])
 
     def overhear(self, link: IncomingLink, data: bytes) -> None:
-        """Bytes have come from another node, which are received when the script has ended: look whether a client there
-        wants that. Raises FrameError."""
+        """Look for a request to kill the script in bytes from another node. The bytes are received properly once the
+        script has ended. Raises FrameError."""
         for request in link.new_requests(data):
             key = (link.peer, request.session, request.number)
             words = request.commands.upper()

@@ -1,8 +1,8 @@
-"""What a node says that dials another one, and what it makes of the answers (see `peer_greeting`); whose the bytes are
-is its caller's.
+"""The dialling side of the handshake between nodes (see `peer_greeting`). The caller does the IO.
 
-The order: `greeting`; then `refused` or `answered`, whose words are said next; then `refused`, or `accepted` when the
-other has said OK. What it says before it has proved who it is, ends nothing but the attempt.
+The order: `greeting`; then `on_refused` or `on_answered`, which return the next command; then `on_refused`, or
+`on_accepted` when the other node has said OK. An error from a node that has not proved its identity ends nothing but
+the attempt.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ NOT_SO_LONG = "wrong number of arguments"
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     cluster: Cluster
     config: ConfigGroup
@@ -54,7 +54,7 @@ class OutcastError(RedraftError):
 
 
 class RemovedError(OutcastError):
-    """It says so since this one was taken out of the cluster."""
+    """This node must not run because it was removed from the cluster."""
 
 
 class Caller(Protocol):
@@ -143,7 +143,8 @@ class Call:
         return words if self._told is None else [*words, self._told]
 
     def on_refused(self, text: str) -> list[bytes]:
-        """An error was answered: what to say instead. Raises GreetingError, OutcastError."""
+        """The other node has answered with an error. Returns the command to send instead. Raises GreetingError,
+        OutcastError."""
         if OUTCAST in text and self._proven:
             kind = RemovedError if text.endswith(REMOVED) else OutcastError
             raise kind(f"node {self._peer} says: {text.partition(OUTCAST)[2]}")

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     desk: Desk
     peers: Peers
@@ -51,7 +51,7 @@ class Channels:
     # Listening.
 
     def subscribe(self, session: Session, kind: ChannelKind, names: Iterable[bytes]) -> list[Push]:
-        """Have a session listen to channels; what it is told of each."""
+        """Subscribe a session to channels. Returns the confirmation for each."""
         subscriptions = session.subscriptions or Subscriptions()
         session.subscriptions = subscriptions
         listeners = self._listeners[kind]
@@ -66,7 +66,8 @@ class Channels:
         return told
 
     def unsubscribe(self, session: Session, kind: ChannelKind, names: list[bytes]) -> list[Push]:
-        """Have a session listen no more to these channels, or, without any, to all of the kind; what it is told."""
+        """Unsubscribe a session from these channels, or from all of the kind if none is named. Returns the
+        confirmations."""
         subscriptions = session.subscriptions or Subscriptions()
         held = subscriptions.by_kind[kind]
         told = []
@@ -100,7 +101,7 @@ class Channels:
     # Publishing.
 
     def publish(self, kind: ChannelKind, channel: bytes, message: bytes) -> int:
-        """Bring a message to all who listen, at every node; how many subscriptions of this node got it."""
+        """Deliver a message to the subscribers at every node. Returns how many subscriptions at this node got it."""
         self._node.peers.publish(Published(kind is SHARD, channel, message))
         return self.publish_here(kind, channel, message)
 

@@ -27,16 +27,16 @@ class ClockWord(msgspec.Struct, frozen=True, array_like=True):
     steady_ms: Milliseconds
     """The monotonic one, whose beginning means nothing."""
     state_ms: Milliseconds = 0
-    """What it takes the state's time to be; 0 where it does not know."""
+    """The sender's estimate of the state's time; 0 if it has none."""
     is_wrong: bool = False
     """Whether it takes its wall clock to be wrong."""
     epoch: int = 0
     """The term in which the state's time was set, as the sender knows it."""
     states: list[StateWord] = []
-    """The same of each further shard."""
+    """The state's time and epoch of each further shard."""
 
     def of(self, group: GroupId) -> ClockWord:
-        """What is said of the state of one shard."""
+        """This word with the state's time and epoch of the given shard."""
         if group == FIRST_SHARD_GROUP:
             return self
         for state in self.states:

@@ -5,11 +5,11 @@ and what it takes the state's time to be. Of another node's monotonic clock the 
 (`FollowedClock`); its wall clock is that and what it was ahead of it in the newest word, so that a jump is known at
 once. A node that was not heard for a while says nothing.
 
-What a majority says is a span: as many voters as a majority has show its beginning or more, and as many its end or
-less. Where all are known and their number is odd, both ends are the median. With fewer clocks known than a majority
-has, nothing is said; with two that differ, nobody can tell which is right, and what lies between is let be.
+The majority's time is a span: a majority of voters show its beginning or later, and a majority its end or earlier.
+Where all are known and their number is odd, both ends are the median. With fewer clocks known than a majority has,
+nothing is said; with two that differ, nobody can tell which is right, and what lies between is let be.
 
-The state's time (`shard.state_clock`) goes on from leader to leader. Whoever leads draws it, slowly, towards that span.
+The state's time (`shard.state_clock`) goes on from leader to leader. The leader slews it towards that span.
 It is *set*, a leap forward, in these cases only:
 
 * nobody knows it: its leader and all that it has heard have started since anybody led, so the cluster was down as a
@@ -17,16 +17,17 @@ It is *set*, a leap forward, in these cases only:
   of a version that tells no clocks, and like them this node goes by its own. For a minute more it may follow the span
   forward, while the clocks that are known do not agree;
 * a node is alone, and its wall clock has been ahead for ten seconds without a break. It is the only clock there is; it
-  was wrong when the node started, and has been set since. A shorter jump has no effect but a drawing of milliseconds.
+  was wrong when the node started, and has been set since. A shorter jump has no effect but a slew of milliseconds.
 
-With each leap an *epoch* begins, named by the term of the leader that has made it. Who was away meanwhile has expected
-another time, and keys would live shorter or longer by the whole leap if it led by that. So the epoch is told with the
-time, and a follower goes by its leader's. (If all who have heard of an epoch have stopped, an earlier one goes on.)
+With each leap an *epoch* begins, named by the term of the leader that has made it. A node that was away meanwhile has
+expected another time, and keys would live shorter or longer by the whole leap if it led by that. So the epoch is told
+with the time, and a follower goes by its leader's. (If all who have heard of an epoch have stopped, an earlier one goes
+on.)
 
-Else a difference that a majority wants stays for as long as it takes to draw it: an hour for a thousand hours. That is
-rare (the clocks of most nodes were wrong and set at once); it is told in the log and by INFO, `state_clock_offset_ms`,
-and stopping all nodes and starting them again ends it, forward. The other way would break each time to live, which
-counts more.
+Else a difference that a majority wants stays for as long as it takes to slew it away: an hour for a thousand hours.
+That is rare (the clocks of most nodes were wrong and set at once); it is told in the log and by INFO,
+`state_clock_offset_ms`, and stopping all nodes and starting them again ends it, forward. The other way would break each
+time to live, which counts more.
 
 A node whose wall clock is outside that span by more than a second, for two seconds, says so, and does not lead while
 another can: it hands over to a voter that is up to date and whose clock is right, and stands for election later than
@@ -76,7 +77,7 @@ MOST_AGAIN_NS = 32 * AGAIN_NS
 
 
 class HandsOver(Protocol):
-    """What can have another node lead."""
+    """Transfers leadership to another node."""
 
     def heirs(self, raft: RaftNode) -> list[tuple[int, NodeId]]: ...
 
@@ -86,13 +87,13 @@ class HandsOver(Protocol):
 
 
 class KnowsVoters(Protocol):
-    """Who knows the nodes of the cluster."""
+    """Knows the nodes of the cluster."""
 
     def of_all(self) -> tuple[GroupId, RaftNode]: ...
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     clock: Clock
     loading: bool
@@ -118,7 +119,7 @@ class Span(NamedTuple):
         return self.high_ns - self.low_ns <= WRONG_MS * MS
 
     def beyond_ns(self, time_ns: int) -> int:
-        """How much a time is after its end; negative: before its beginning."""
+        """How far a time lies after the span's end; negative if it lies before its beginning."""
         return time_ns - min(max(time_ns, self.low_ns), self.high_ns)
 
 
@@ -155,7 +156,7 @@ class PeerClock:
 
 
 class Clocks:
-    """Those of the cluster, at one node."""
+    """One node's view of the cluster's clocks."""
 
     def __init__(self, node: Host) -> None:
         self._node = node
@@ -168,7 +169,7 @@ class Clocks:
         self.offset_ms: int = 0
         """How much this node's wall clock is ahead of what a majority's say; 0 where that is not known."""
         self.state_offset_ms = 0
-        """How much the state's time is ahead of it."""
+        """How far the state's time is ahead of the majority's wall clocks."""
         self.is_wrong = False
         """Whether this node's wall clock has been off for a while by more than a second."""
         self._as_it_seems_ns = 0
@@ -236,9 +237,9 @@ class Clocks:
         return ClockWord(clock.now_ms(), now_ns // MS, state_ms, self.is_wrong, self.epoch)
 
     def on_word(self, sender: NodeId, word: ClockWord, *, is_late: bool = False) -> None:
-        """Another node has told of its clocks. To be called before all else that it says has an effect: this node may
-        lead by it. `is_late`: it may have been said long ago, as what comes first when a cut is healed; then it is
-        nothing to begin with, where nobody may know better."""
+        """Another node has reported its clocks. Call this before handling the rest of its frame, which may make this
+        node the leader. `is_late`: the report may be old, like the first one after a partition heals, so the state's
+        time must not start from it."""
         now_ns = self._node.clock.monotonic_ns()
         self._peers.setdefault(sender, PeerClock()).on_word(word, now_ns)
         if not is_late and (not self.state.is_set or (self._by_hearsay and word.epoch > self.epoch)):
@@ -318,7 +319,7 @@ class Clocks:
                 log.warning("the wall clock of this node agrees with a majority's again")
 
     def _look_at_state(self, span: Span, now_ns: int) -> None:
-        """Draw the state's time where this node leads, or have it leap where it may."""
+        """Slew the state's time if this node leads, or step it forward if that is allowed."""
         if self._node.shard.raft.leader is not None and self.state.is_set:
             behind_ns = span.low_ns - self.now_ns(now_ns)
             is_ahead = behind_ns > WRONG_MS * MS
@@ -343,7 +344,7 @@ class Clocks:
             )
 
     def _hand_over(self, span: Span | None, now_ns: int) -> None:
-        """Have another lead whose clock is right, if there is one."""
+        """Transfer leadership to a node whose clock is right, if there is one."""
         node = self._node
         raft = node.shard.raft
         right = [

@@ -86,7 +86,7 @@ from redraft.values.thresholds import Thresholds
 log = logging.getLogger("redraft.node")
 
 NOTHING = Ownership(())
-"""What a shard owns that was added to the cluster."""
+"""The slots that a newly added shard owns."""
 TABLE_STEPS = 3
 """A node that is alone founds its table, announces what its version knows, and may use it: before its first client
 comes, who would be refused what is newer than the first version."""
@@ -96,7 +96,7 @@ class Stored(NamedTuple):
     """What a machine has of a shard."""
 
     loaded: tuple[Keyspace, AppliedPoint]
-    """What the image holds, and what it is of."""
+    """The keyspace in the image, and the point in the log that it reflects."""
     storage: ShardStorage
 
 
@@ -319,7 +319,7 @@ def _add_config(node: Node, config: ConfigGroup) -> None:
 
 
 def _follow_settings(node: Node) -> None:
-    """Have those hear of a setting's change whom it concerns."""
+    """Subscribe the node's parts to changes of the settings that concern them."""
     settings = node.settings
     followers: dict[Callable[[], None], tuple[str, ...]] = {
         node.observer.refresh_slow: ("slowlog-log-slower-than", "latency-monitor-threshold"),
@@ -336,7 +336,7 @@ def _follow_settings(node: Node) -> None:
 
 
 def _follow_settings_of_side(side: Side) -> None:
-    """The same for the parts of one side."""
+    """Subscribe the parts of one side to changes of the settings that concern them."""
     followers: dict[Callable[[], None], tuple[str, ...]] = {
         side.leadership.follow_thresholds: tuple(name.replace("_", "-") for name in Thresholds.__struct_fields__),
         side.room.look: ("maxmemory", "maxmemory-policy"),

@@ -5,7 +5,7 @@ change that is made already is no error, so asking twice does no harm, and no an
 it does not reach that leader it asks all that it reaches, and they pass the proposal on: when two nodes came back under
 other addresses, each may know only where the third is, which knows both.
 
-Invariant: a change is told of once.
+Invariant: the outcome of a change is reported once.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class ConfigChanges:
         return bool(self._asked)
 
     def on_proposal(self, sender: NodeId, proposal: Proposal) -> None:
-        """A node asks for a change. If this one does not lead, whoever does is told, once; it will ask again."""
+        """Another node proposes a change. A follower forwards it to the leader once; the proposer retries."""
         leader = self._config.raft.leader_id
         if leader == self._config.raft.id:
             self._config.propose(proposal)
@@ -72,7 +72,7 @@ class ConfigChanges:
             self._peers.send_proposal(leader, proposal)
 
     def collect(self) -> Ready | None:
-        """Do all that the config group can do before something must be durable: that is returned, or None."""
+        """Drive the config group until something must be persisted. Returns that Ready, or None."""
         config, raft = self._config, self._config.raft
         while raft.has_ready():
             ready = raft.ready()

@@ -1,6 +1,6 @@
-"""Copies of what a node has, in Redis's own form, for who asks: SYNC, and `redraft export`.
+"""Copies of what a node has, in Redis's own form, on request: SYNC, and `redraft export`.
 
-The node only understands the commands. Who makes the copy is the server: it takes a *checkpoint* of a shard's image,
+The node only understands the commands. The server makes the copy: it takes a *checkpoint* of a shard's image,
 which is of one log entry, and sends what is in it, while the node goes on.
 """
 
@@ -25,7 +25,7 @@ EVERYTHING = Parts()
 
 
 class Copier(Protocol):
-    """Whatever sends copies."""
+    """Sends copies."""
 
     def begin(self, session: Session, groups: Sequence[GroupId], parts: Parts = EVERYTHING, *, is_file: bool) -> None:
         """Send a session a copy of some shards, a whole file of RDB or the records of one, and unblock it then. Raises
@@ -43,13 +43,13 @@ class NoCopier:
     """A Copier of a node without a network."""
 
     def begin(self, session: Session, groups: Sequence[GroupId], parts: Parts = EVERYTHING, *, is_file: bool) -> None:
-        """Nobody can be sent anything. Raises CommandError."""
+        """Refuse, since there is no network. Raises CommandError."""
         raise CommandError("ERR this node cannot send a copy")
 
     def keep(self, session: Session, group: GroupId) -> None:
-        """The same. Raises CommandError."""
+        """Refuse, since there is no network. Raises CommandError."""
         self.begin(session, [group], is_file=False)
 
     def read(self, session: Session, name: str, offset: int, size: int) -> None:
-        """The same. Raises CommandError."""
+        """Refuse, since there is no network. Raises CommandError."""
         self.begin(session, [], is_file=False)

@@ -31,13 +31,13 @@ WAITS = Blocked("leader")
 
 
 class Alone(Protocol):
-    """Whoever executes what each session has sent by itself."""
+    """Executes each session's reads separately."""
 
     def execute_alone(self, reads: list[Reading], permission: Permission | None) -> None: ...
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     desk: Desk
     leadership: Leadership
@@ -57,7 +57,7 @@ class Crowd:
     def __init__(self, node: Host) -> None:
         self._node = node
         self.waiting: dict[Kind, list[Reading]] = {}
-        """Those that this node executes by its own right before the tick is over."""
+        """The reads that this node executes as the leader before the tick ends."""
 
     def take(self, session: Session, commands: list[list[bytes]], command: Command) -> None:
         """This node serves: execute reads before the tick is over, with those of others."""
@@ -80,12 +80,12 @@ class Crowd:
             node.reads.execute_alone(self._execute_kind(kind, alike) if together else alike, permission)
 
     def give_up(self) -> list[Reading]:
-        """What was taken and is not executed: it is not this shard's any more."""
+        """Remove and return the gathered reads, since their slots may have left this shard."""
         waiting, self.waiting = self.waiting, {}
         return [each for alike in waiting.values() for each in alike]
 
     def execute_alike(self, reads: Iterable[Reading]) -> list[Reading]:
-        """Execute reads, each kind in one go; what is left are those that are to be executed alone."""
+        """Execute reads, each kind in one go. Returns those that must be executed separately."""
         left: list[Reading] = []
         kinds: dict[Kind, list[Reading]] = {}
         for reading in reads:
@@ -99,7 +99,7 @@ class Crowd:
         return left
 
     def _execute_kind(self, kind: Kind, alike: list[Reading]) -> list[Reading]:
-        """Execute what many sessions have sent of one kind; what cannot be executed so is left."""
+        """Execute the reads of one kind from many sessions. Returns those that cannot be executed together."""
         command, database, protocol = kind
         shard, answer = self._node.shard, self._node.desk.answer
         left = [each for each in alike if not each[0].plain or each[0].segments]

@@ -37,7 +37,7 @@ class Desk:
         self._clock = clock
         self.resume = resume
         self.clients: dict[int, Session] = {}
-        """By id, in order of arrival. Guests are none of them."""
+        """The clients' sessions by id, in order of arrival. Guests are not included."""
         self.parts: dict[int, Session] = {}
         """Sessions without a client: they do one shard's share of a command (see `spread`), or speak for the node (see
         `moving`)."""
@@ -189,7 +189,7 @@ class Desk:
         self.unblock(session, NO_REPLY)
 
     def answer(self, session: Session, data: bytes) -> None:
-        """As `finish` does it, with an answer that tells of no error: it is so for nearly all."""
+        """A faster `finish` for the usual case of an answer without errors."""
         session.blocked = None
         if session.segments:
             session.answer_encoded(data)
@@ -200,8 +200,8 @@ class Desk:
             self.woken[session] = None
 
     def end_wait(self, session: Session) -> bool:
-        """Its client sends no more: what waits for others ends now; whether there was such a wait. If it got something
-        just before, the client gets that; else the session ends, and nothing behind it is executed, as in Redis."""
+        """The client has stopped sending: end its wait now, and return whether it had one. If the wait was served just
+        before, the client gets that reply; otherwise the session ends without executing later commands, as in Redis."""
         blocked = session.blocked
         if blocked is None or blocked.on_timeout is None or blocked.kind == "sleep" or blocked.is_given_up:
             return False

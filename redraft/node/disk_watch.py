@@ -6,7 +6,7 @@ room only while it reaches a majority that has some: what one node lacks is not 
 without it. What needs no room, as DEL and reads, is always taken; so is what was let in before.
 
 What is in the log and not in the image yet is written once more by the next flush, and when files of the log are merged
-they take their room twice for a while. So as much is kept free too; and who comes short of that flushes at once, and
+they take their room twice for a while. So as much is kept free too; and a node that has less flushes at once, and
 keeps nothing of the log for followers that are late (`node.flusher`). Where something else has filled the disk there
 may be no room for the flush, which would stop the node: then it waits for some.
 
@@ -35,21 +35,21 @@ if TYPE_CHECKING:
 log = logging.getLogger("redraft.node")
 
 MOST_RESERVED = 10
-"""At most one part in so many of a disk is the reserve."""
+"""The reserve is at most the disk's size divided by this."""
 WORTH_A_FLUSH = 100
-"""While there is no room, what one part in so many of the disk would take is flushed."""
+"""On a full disk, a flush is worthwhile once it would write the disk's size divided by this."""
 FAR_FROM_IT = 4
-"""Nobody looks closer while so many times what flushes let gather is free beyond the reserve."""
+"""The exact check is skipped while the free space beyond the reserve is this many times the flush threshold."""
 
 
 class Flushes(Protocol):
-    """Who writes a shard's image."""
+    """Writes a shard's image."""
 
     def request(self) -> None: ...
 
 
 class Side(Protocol):
-    """What is asked of a node's side of a shard."""
+    """What this module needs from a node's side of a shard."""
 
     @property
     def flusher(self) -> Flushes: ...
@@ -59,7 +59,7 @@ class Side(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     members: Members
     memory: Memory
@@ -96,7 +96,7 @@ class DiskWatch:
     def _look_at_own(self) -> None:
         node, (free, whole) = self._node, self._node.process.disk_size()
         reserve = min(node.settings.disk_reserve, whole // MOST_RESERVED)
-        reserve += self.is_full * reserve // 4  # it is not full and has room by turns
+        reserve += self.is_full * reserve // 4  # hysteresis, so that `is_full` does not flap
         if not reserve or free > reserve + FAR_FROM_IT * len(node.sides) * node.settings.flush_log_bytes:
             self.is_full = False
             return

@@ -6,12 +6,13 @@ with one vote that is given twice and one log that is acknowledged twice. Each p
 starts; of two lives of one node the one that has the place here keeps it while it is heard, and the other is told to
 stop.
 
-Who is heard cannot be told from its connection, which may outlast its machine, nor from what arrives, which may have
-been on its way for long. So nodes send each other *beats*, twice a second, and echo them at once: an echo proves that
-its sender was there after the beat had left. Who comes while another life has a link waits until that one has echoed a
-beat of long enough after that: then both are there at once, and it is refused. Or until it has echoed nothing for long
-enough: then it is not there. The latter is counted in this node's own ticks: after a pause, what was sent meanwhile has
-not been read yet. A node that was started again has broken its connections, and does not wait.
+Whether a node is alive cannot be told from its connection, which may outlast its machine, nor from what arrives, which
+may have been on its way for long. So nodes send each other *beats*, twice a second, and echo them at once: an echo
+proves that its sender was there after the beat had left. A process that arrives while another life has a link waits
+until that one has echoed a beat sent long enough after the arrival: then both are there at once, and it is refused. Or
+until it has echoed nothing for long enough: then it is not there. The latter is counted in this node's own ticks: after
+a pause, what was sent meanwhile has not been read yet. A node that was started again has broken its connections, and
+does not wait.
 
 Nodes also tell each other which lives they hear, so that two copies which are heard by different nodes (the network is
 cut between some, or it was when the second started) are found out as soon as those hear each other. Then the life that
@@ -20,7 +21,7 @@ more nodes hear stays, and of two that as many hear one of them, the same for al
 What is left out: a copy that sees nobody who sees the first one. It cannot be told from a node that was started again,
 and a node alone cannot know of its copies at all.
 
-Invariant: who waits here is a session that is blocked, and has no link yet.
+Invariant: a session that waits here is blocked, and has no link yet.
 """
 
 from __future__ import annotations
@@ -61,12 +62,12 @@ SILENCE_MS = 2000
 ELSEWHERE_MS = FRESH_NS // 1_000_000 + HEARD_MS
 """What other nodes say about a process counts only if they say it so long after its rival has come."""
 BEAT_MS = 450
-"""Between two beats."""
+"""The interval between two beats."""
 BEATS_KEPT = 32
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     clock: Clock
     cluster: Cluster
@@ -98,7 +99,7 @@ class _Said(NamedTuple):
 
     lives: dict[NodeId, str]
     at: int
-    """A tick before it was said."""
+    """A tick of this node that is known to precede the report."""
 
 
 class Door:
@@ -120,10 +121,10 @@ class Door:
         self._beat_due = 0
         self._told_of_foreign = False
         self._silent: set[NodeId] = set()
-        """Nodes that have a link to here, and over which nothing proves that they are there."""
+        """The nodes that have a link to this one but show no sign of life on it."""
 
     def foreign(self, session: Session, cluster_id: bytes) -> None:
-        """A node of another cluster takes this one for a member of its own: that is said once."""
+        """Log, once, that a node of another cluster takes this one for a member."""
         if not self._told_of_foreign:
             self._told_of_foreign = True
             log.warning(
@@ -133,7 +134,7 @@ class Door:
             )  # fmt: skip
 
     def on_proof(self, session: Session, hello: Hello, incarnation: str, purpose: bytes, address: str) -> Any:
-        """A node has proved who it is: let it in, or not; the reply. Raises CommandError, OldCopyError."""
+        """Admit or refuse a node that has proved its identity. Returns the reply. Raises CommandError, OldCopyError."""
         node, peer = self._node, hello.sender
         node.members.check_age(peer)
         if node.members.is_stranger(peer):
@@ -241,7 +242,7 @@ class Door:
     # As things happen.
 
     def skip_ticks(self, ticks: int) -> None:
-        """So many Raft ticks have passed in which nothing was due (`ticks_to_due`)."""
+        """Count Raft ticks that were skipped because nothing was due (`ticks_to_due`)."""
         self.now += ticks
 
     def ticks_to_due(self) -> int:
@@ -269,8 +270,8 @@ class Door:
         self.step()
 
     def _listen(self, peer: NodeId, link: IncomingLink) -> None:
-        """See whether a node has become silent, or is not any more; for people, so a pulse is no excuse. (An older
-        version echoes nothing.)"""
+        """Update which nodes are silent. This is shown to operators, so a pulse is no excuse. (Older versions echo
+        nothing.)"""
         silent = bool(link.life) and self.now - max(link.alive_at, link.since) >= self._ticks(SILENCE_MS)
         if silent == (peer in self._silent):
             return
@@ -314,8 +315,7 @@ class Door:
         self.step()
 
     def _proven(self, peer: NodeId, life: str, since: int) -> list[_Said]:
-        """What was said by those that hear another life of a node, which was there at the same time: after a tick in
-        which this one was."""
+        """The reports of nodes that heard another life of a node after a tick in which this life was running too."""
         return [said for said in self._elsewhere(peer, life).values() if said.at - since >= self._ticks(ELSEWHERE_MS)]
 
     def step(self) -> None:

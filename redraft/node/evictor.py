@@ -53,7 +53,7 @@ GROWN_NS = 100_000_000
 """The longest that a tick evicts for what has come since the last one, as a large value; the next one goes on. It is a
 few times as long as clients may write in a tick, so it mostly keeps pace with them."""
 MOST_OVER = 16
-"""It takes as long as it needs while the keys are over the limit by more than one part in so many."""
+"""Eviction has no time limit while the keys exceed `maxmemory` by more than `maxmemory` divided by this."""
 NEVER_NS = 1 << 62
 
 Place = tuple[int, bytes]
@@ -61,7 +61,7 @@ Place = tuple[int, bytes]
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     settings: Settings
     clock: Clock
@@ -83,7 +83,7 @@ class Leaving(NamedTuple):
     places: list[Place]
     size_bytes: int
     logged_bytes: int
-    """What it takes in the log to say so, which is no write that needs room."""
+    """The size of the removal in the log; it does not count as a write that needs room."""
 
 
 def slice_ns(tenacity: int) -> int:
@@ -94,7 +94,7 @@ def slice_ns(tenacity: int) -> int:
 
 
 class Evictor:
-    """What evicts at one node, while it serves."""
+    """Evicts keys while this node serves."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -104,13 +104,13 @@ class Evictor:
         """Candidates with their ranks, lowest first: those go next."""
         self._leaving: list[Leaving] = []
         self._over_bytes: int | None = 0
-        """What was to be evicted when it was looked at last; None where nothing could be."""
+        """How many bytes had to be evicted at the last check; None if nothing could be."""
         self._limit_bytes = 0
-        """The `maxmemory` of that time."""
+        """The value of `maxmemory` at the last check."""
         self._grown_ns = 0
         """How much of `GROWN_NS` is left in this tick."""
         self._finds_none = False
-        """Whether all that may go was leaving already then."""
+        """Whether every candidate was already being evicted at the last check."""
         self._exceeded_since_ms: int | None = None
         self._exceeded_ms = 0
         self.evicted_keys = 0
@@ -133,7 +133,7 @@ class Evictor:
         host.shard.executor.note_uses(self._uses)
 
     def evictable_bytes(self) -> int:
-        """What the keys take that the policy lets go, by what a key takes on average."""
+        """The bytes of the keys that the policy may evict, estimated from the mean size of a key."""
         policy = self._host.settings.maxmemory_policy
         if policy == "noeviction":
             return 0
@@ -160,7 +160,7 @@ class Evictor:
         return sum(each.size_bytes for each in self._leaving)
 
     def step(self, *, begins_tick: bool = False) -> None:
-        """A tick's share when it begins; and whenever writes were executed, as much as the keys have grown by them."""
+        """Evict a tick's share when the tick begins, and after writes as many bytes as they have added."""
         host = self._host
         if self._uses is not None:
             self._uses.now_ms = host.steady_ms
@@ -184,7 +184,7 @@ class Evictor:
             self.evicted_keys += sum(len(each.places) for each in gone if each.batch.index is not None)
 
     def on_leadership_lost(self) -> None:
-        """This node leads no more, and does not learn whether the last keys it evicted are gone."""
+        """This node no longer leads, and does not learn whether the last keys it evicted are gone."""
         self._leaving.clear()
         self._pool.clear()
 

@@ -31,7 +31,7 @@ from redraft.slots import key_slot
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     observer: Observer
     settings: Settings
@@ -49,7 +49,7 @@ class Host(Protocol):
 
 
 class Steps(Protocol):
-    """What is asked of the router, for single commands."""
+    """What this module needs from the router, for single commands."""
 
     def session_reply(
         self,
@@ -74,7 +74,8 @@ class Exec:
         self._router = router
 
     def execute(self, session: Session, permission: Permission | None) -> Any:
-        """EXEC: make a transaction of what the session queued; its reply, or NO_REPLY when a batch will bring it."""
+        """EXEC: make a transaction of what the session queued. Returns its reply, or NO_REPLY when a batch will bring
+        it."""
         host = self._host
         queued = session.multi
         if queued is None:
@@ -121,8 +122,8 @@ class Exec:
         host.forwarding.forward(request)
 
     def own_replies(self, session: Session, queued: Queued) -> list[Any]:
-        """The leader has executed its share of a transaction. Execute what concerns the session and this node; the
-        replies to that."""
+        """The leader has executed its share of a transaction. Execute what concerns the session and this node, and
+        return those replies."""
         replies: list[Any] = []
         for command, argv in queued:
             if command.needs_leader:
@@ -132,7 +133,7 @@ class Exec:
         return replies
 
     def _step_reply(self, session: Session, command: Command, argv: list[bytes], permission: Permission | None) -> Any:
-        """Run a session command that is a step of a transaction; its reply."""
+        """Run a session command that is a step of a transaction. Returns its reply."""
         reply = self._router.session_reply(session, command, argv, permission, in_transaction=True)
         return None if reply is NO_REPLY else reply
 

@@ -1,4 +1,4 @@
-"""INFO's sections that Redis has not: `raft`, `shards`, `storage`."""
+"""The sections of INFO that Redis does not have: `raft`, `shards`, `storage`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Side(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     clocks: Clocks
     config: ConfigGroup

@@ -49,13 +49,13 @@ SLICE_UNITS = 64
 
 
 class HasDisk(Protocol):
-    """Who looks at this node's disk."""
+    """Monitors the free space on this node's disk."""
 
     is_full: bool
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     clock: Clock
     jobs: Jobs
@@ -91,7 +91,7 @@ class ShardStorage(Protocol):
     """What a node needs of the disk beside Raft's log; implemented by the storage floor."""
 
     def load(self) -> tuple[Keyspace, AppliedPoint]:
-        """What the image holds, and what it is of. Raises DamagedDataError."""
+        """The keyspace in the image, and the point in the log that it reflects. Raises DamagedDataError."""
 
     def writer(self) -> ImageWriter:
         """Begin to write a flush."""
@@ -107,10 +107,10 @@ class ShardStorage(Protocol):
 
     def install(self, meta: SnapshotMeta) -> tuple[Keyspace, AppliedPoint]:
         """Make the snapshot of `meta`, which was prepared, the image, and begin the log anew after it: durable, and
-        whole or not at all, whenever the power fails. What it holds."""
+        whole or not at all, whenever the power fails. Returns its contents."""
 
     def clear(self) -> None:
-        """Let go of the image and of the log: as durable, and as whole."""
+        """Delete the image and the log, durably and atomically."""
 
 
 class Phase(enum.Enum):
@@ -144,7 +144,7 @@ class Flusher:
         self._digests = 0
         """Digests that are being computed."""
         self._damage: DamagedDataError | None = None
-        """What the flush that was being finished has found."""
+        """The damage that was found while the flush was being finished."""
         self.makes_anew = False
         """Whether the image is damaged, and the next flush makes a new one."""
         self._is_new = False
@@ -221,7 +221,7 @@ class Flusher:
         return wanted or self.phase is Phase.WRITING or bool(self._shard.keyspace.graveyard)
 
     def is_worthwhile(self) -> bool:
-        """Whether the next start is spared more than a few entries without keys by a flush."""
+        """Whether a flush would save the next start more than replaying a few entries without keys."""
         shard = self._shard
         has_more = shard.applied.index - shard.flushed > FEW_ENTRIES or shard.keyspace.dirty_keys()
         return bool(has_more) or self.makes_anew or self.active()

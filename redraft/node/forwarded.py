@@ -29,14 +29,14 @@ class ForwardedRequest:
         self.session = session
         self.commands = commands
         self.is_internal = False
-        """Whether it is one of the log's own words, which this node says for itself."""
+        """Whether it is an internal command, which this node sends on its own behalf."""
         self.packed: bytes | None = None
         """What `entry.pack` makes of the commands, where that is known already."""
         self.shares: list[Share] = []
         """What it holds of each client, if it is a bundle (see `bundles`); then `session` is that one's carrier, and
         `commands` is empty."""
         self.command: Command | None = None
-        """What all of it call, in so many `calls`, where that is known: in a bundle it is."""
+        """The command that all of its `calls` name, if that is known. It is always known for a bundle."""
         self.calls = 0
         self.writes = False
         self.may_wait = False
@@ -55,7 +55,7 @@ class ForwardedRequest:
         self.token = 0
         """The name of the wait in the log; 0 for none."""
         self.ends: Any = NO_REPLY
-        """What its client is answered if nobody has executed it: somebody has unblocked it."""
+        """The reply for a client that was unblocked, in case no node has executed the request."""
         self.number = 0
         self.term = Term(0)
         """The leader's term when it was sent."""
@@ -67,7 +67,7 @@ class ForwardedRequest:
         """The version of this node's map of slots when it was sent."""
         self.refused_by = NOBODY
         """The node that refused it last, with the term and the shard's epoch of that time: it is not sent there again
-        for the same."""
+        until these change."""
         self.round = 0
         """The number of the read index that must come back before this node may execute it."""
         self.deadline_ns = 0
@@ -77,7 +77,7 @@ class ForwardedRequest:
 
 
 class Forwards(Protocol):
-    """Whoever brings requests to the leader."""
+    """Brings requests to the leader."""
 
     def forward(self, request: ForwardedRequest) -> None: ...
 

@@ -7,10 +7,9 @@ the client is (its protocol, MULTI's queue, its name), and so do its commands th
 of a transaction (see `split`); the leader keeps a *guest* for it (see `guests`).
 
 What is lost. A request is sent once. If the link or the leader is lost before the answer, a request with writes is
-answered with an error that says that the outcome is unknown, and is never sent again; one of reads only is. A leader
-that is none any more refuses a request before it executes anything of it, and then it is sent to the next. A command
-that may wait is a request of its own, under a name that this node draws: what became of it is read in the log (see
-`blocking`).
+answered with an error that says that the outcome is unknown, and is never sent again; one of reads only is. A node that
+no longer leads refuses a request before it executes anything of it, and then it is sent to the next. A command that may
+wait is a request of its own, under a name that this node draws: what became of it is read in the log (see `blocking`).
 
 A node that waits for a leader, for its own lease or for its successor holds requests back, for `HOLD_MS` at most: then
 CLUSTERDOWN. But while it leads itself it waits as long as it leads, and for a leader whose pulse excuses it
@@ -76,12 +75,12 @@ if TYPE_CHECKING:
 HOLD_MS = 5000
 """How long a client waits for a leader."""
 LAST_WORD_MS = 500
-"""How long a node that leads no more may take to say what has become of a write."""
+"""How long a node that no longer leads may take to say what has become of a write."""
 _NO_ARRAY = (encode(NIL_ARRAY, 2), encode(NIL_ARRAY, 3))
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     blocking: Blocking
     bundles: Bundles
@@ -151,7 +150,8 @@ class Forwarding:
         self._hold(request)
 
     def send_now(self, request: ForwardedRequest) -> bool:
-        """Send a request to another node that leads, if one is known and there is a link to it; whether so."""
+        """Send a request to the leader, if that is another node and there is a link to it. Returns whether it was
+        sent."""
         node = self._node
         raft = node.shard.raft
         if not self._is_reached(raft.leader_id):
@@ -217,19 +217,19 @@ class Forwarding:
                 self._send(request, *asked)
 
     def _relies_on_what_is_lost(self, request: ForwardedRequest, leader: NodeId) -> bool:
-        """Whether a transaction's keys were watched by one that leads no more: this node, or another."""
+        """Whether a transaction's keys were watched by one that no longer leads: this node, or another."""
         if request.watches:
             return self._known.get(request.session) != leader
         return request.split is not None and request.session.watch_dirty
 
     def _may_pass_on(self, request: ForwardedRequest) -> bool:
-        """Not what another node has passed on: that finds the next leader itself. But slots may have gone elsewhere
-        while some of its commands were executed."""
+        """Whether a request may be forwarded. A guest's may not, since its own node finds the next leader, unless slots
+        have moved while some of its commands were executed."""
         session = request.session
         return not session.is_guest or session.whole is not None or session.side != self._node.place
 
     def begin_again(self) -> None:
-        """Slots are other shards' now: look anew at where each request belongs that no other node has."""
+        """Slots have moved: route every request again that is not at another node."""
         node = self._node
         node.bundles.begin_again()
         for request in [each for each in self.held.values() if not each.is_internal]:
@@ -253,7 +253,7 @@ class Forwarding:
         return leader not in (NO_NODE, self._node.id) and self._node.peers.linked(leader)
 
     def _redirect(self, request: ForwardedRequest) -> bool:
-        """With `redirect moved`, send a client to a leader that has been found meanwhile; whether so."""
+        """With `redirect moved`, redirect a client to a leader that was found meanwhile. Returns whether it did."""
         node, session = self._node, request.session
         moved = [
             error
@@ -357,7 +357,7 @@ class Forwarding:
             node.desk.resume(session)
 
     def _end(self, request: ForwardedRequest) -> Any:
-        """A request is over; how its wait has ended by the log, or NO_REPLY."""
+        """End a request. Returns the reply with which the log has ended its wait, or NO_REPLY."""
         self._requests.pop(request.session.id, None)
         self.held.pop(request.session.id, None)
         return self._node.blocking.expect_no_more(request.token) if request.token else NO_REPLY
@@ -438,12 +438,12 @@ class Forwarding:
         self._look_anew([request])
 
     def _look_anew(self, returned: Iterable[ForwardedRequest]) -> None:
-        """What other nodes had is back: slots may have gone elsewhere meanwhile."""
+        """Requests have come back from other nodes: check whether their slots have moved meanwhile."""
         if not all(map(self._is_here, returned)):
             self.begin_again()
 
     def _is_here(self, request: ForwardedRequest) -> bool:
-        """Whether a request that was sent is of this side's shard still."""
+        """Whether a request that was sent still belongs to this side's shard."""
         return request.map_version in (0, self._node.slot_map.version)
 
     def _on_executed(self, request: ForwardedRequest, data: bytes) -> None:
@@ -504,8 +504,8 @@ class Forwarding:
         self._leave(peer, [each for each in self._requests.values() if each.to == peer])
 
     def on_leader_lost(self, peer: NodeId) -> None:
-        """Another node leads, or none. The one that did can still tell what has become of writes, and may have waited
-        itself for its successor; for a while."""
+        """The leader has changed or is unknown. The former leader gets some time to report the outcome of writes, since
+        it may itself be waiting for its successor."""
         now_ns = self._node.clock.monotonic_ns()
         requests = [each for each in self._requests.values() if each.to == peer]
         for each in requests:
@@ -570,5 +570,5 @@ def add_internal(node: Writes, session: Session, commands: Iterable[list[bytes]]
 
 
 def may_wait(command: Command, argv: list[bytes]) -> bool:
-    """Whether this call may wait for something else than its turn."""
+    """Whether this call may wait for something other than its turn."""
     return command.blocks(argv) or MAY_WAIT in command.traits

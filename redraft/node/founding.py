@@ -7,8 +7,8 @@ of the list know it by its incarnation: they have let it in once, or have come t
 who it is. Were two of three founders emptied and started by their old command, they would else elect one of them, and
 acknowledge; now they wait for the third, which refuses them.
 
-So it is enough that one of each two reaches the other. And who takes part has been met by all: should it be gone for
-good, nobody waits for it.
+So it is enough that one of each two reaches the other. And a node that takes part has been met by all: should it be
+gone for good, nobody waits for it.
 
 That all have let it in is kept too, and never asked again.
 

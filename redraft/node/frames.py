@@ -29,7 +29,7 @@ def framed(frame: bytes) -> bytes:
 
 
 class Frames(Generic[T]):
-    """Makes frames of bytes."""
+    """Splits a byte stream into frames."""
 
     def __init__(self, most_bytes: int, decode: Callable[[memoryview], T]) -> None:
         """`decode` keeps nothing of what it is handed. It raises FrameError."""
@@ -38,7 +38,7 @@ class Frames(Generic[T]):
         self._buffer = bytearray()
 
     def feed(self, data: bytes) -> list[T]:
-        """Bytes have come; the frames that are whole now. Raises FrameError."""
+        """Take received bytes, and return the frames that are now complete. Raises FrameError."""
         buffer = self._buffer
         size = len(data) - _LENGTH.size
         if not buffer and 0 <= size <= self._most_bytes and data.startswith(_LENGTH.pack(size)):

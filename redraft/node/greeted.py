@@ -1,5 +1,5 @@
-"""What a session has when it is another node that has connected: how that has greeted, and what takes its bytes from
-then on (see `peer_greeting`)."""
+"""The state of a session whose client is another node: its greeting, and the link that takes its bytes afterwards (see
+`peer_greeting`)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ class Hello(NamedTuple):
     """The introduction, encoded; None from a version that knows none."""
     at: int = 0
     at_ns: int = 0
-    """When it was answered, in ticks (see `door`) and by the monotonic clock: who proves it later, was there after."""
+    """When the greeting was answered, in ticks (see `door`) and in monotonic time. A proof shows that its sender was
+    alive after that."""
 
 
 class Link(Protocol):

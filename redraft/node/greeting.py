@@ -1,4 +1,4 @@
-"""What HELLO and AUTH say, looked at before anything of it is done."""
+"""Parsing and checking the arguments of HELLO and AUTH, before they take effect."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def greeting(argv: list[bytes], protocol: int) -> Greeting:
 
 
 def check_credentials(settings: Settings, user: bytes, password: bytes) -> None:
-    """Raises WRONGPASS for who is not let in. There is one user, `default`, until ACLs come."""
+    """Raises WRONGPASS if the credentials are wrong. There is one user, `default`, until ACLs come."""
     required = settings.requirepass
     right = not required or hmac.compare_digest(password, required)
     if user != b"default" or not right:
@@ -70,7 +70,7 @@ def checked_name(name: bytes) -> bytes:
 
 
 def protocol_after(settings: Settings, argv: list[bytes], protocol: int) -> int:
-    """The protocol that a session which is in speaks after a HELLO."""
+    """The protocol that an authenticated session speaks after a HELLO."""
     try:
         asked = greeting(argv, protocol)
         if asked.credentials is not None:

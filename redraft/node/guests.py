@@ -2,7 +2,7 @@
 
 Theory. The session stays where its client is; here is a *guest* for it, which has what only the leader can know: its
 watched keys, its blocked command, its place in a batch. A guest is no client: no list of clients shows it and none
-counts it. It lives until its session is gone, its node's link is lost, or this node leads no more.
+counts it. It lives until its session is gone, its node's link is lost, or this node no longer leads.
 
 A command that may wait is executed only in the term that its node knows, since in a later one the waits of the earlier
 have been ended (see `blocking`).
@@ -55,7 +55,7 @@ NO_LIMITS = Limits(max_bulk_bytes=MOST_FRAME_BYTES, query_buffer_limit=MOST_FRAM
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     admission: Admission
     blocking: Blocking
@@ -148,8 +148,8 @@ class Guests:
             node.router.route(guest, commands, packed, node.leadership.permission())
 
     def _has_slots(self, request: Request) -> bool:
-        """Whether all that a request is for is this shard's. Who asks by its present epoch knows what is, but for what
-        is just on its way; a command without keys is for all of it."""
+        """Whether this shard owns all slots of a request. A sender with the current epoch knows the shard's slots,
+        except those that are moving; a command without keys concerns all of them."""
         node = self._node
         ownership, closed = node.shard.keyspace.ownership, node.shard.closed
         if ownership is None and not closed:
@@ -192,8 +192,8 @@ class Guests:
             end_early(self._node.desk, guest, by_error=interrupt.by_error)
 
     def refuse(self, guest: Session) -> bool:
-        """What a guest's command waits for is another shard's now, and nothing of it is done: its node asks again.
-        Whether the session is a guest."""
+        """Refuse a guest's blocked command because its slots have moved, so that its node sends it again. Returns
+        whether the session is a guest."""
         if guest not in self._asked:
             return False
         sender, request = self._asked[guest]
@@ -222,8 +222,9 @@ class Guests:
             self._close(node, number)
 
     def on_leadership_lost(self) -> None:
-        """This node leads no more. What is answered is sent yet, and what becomes of writes and waits once the log
-        tells it. Of the rest the other nodes hear that it has not begun, or find out that they must not wait."""
+        """This node has lost leadership. Finished answers are still sent, and so is the outcome of writes and waits
+        once the log shows it. For other requests, their nodes are told that nothing was begun, or notice that they must
+        stop waiting."""
         for sender, number in list(self._guests):
             guest = self._guests[sender, number]
             asked = self._asked.get(guest)
@@ -268,8 +269,8 @@ class Guests:
 
 
 def _passed(command: Command) -> Command:
-    """A command of a transaction, if it may act here. An older version passes on those of its session too; that they do
-    nothing here does no harm, but those that concern a node would be meant for its own. Raises CommandError."""
+    """A command of a forwarded transaction, if it may run here. Older versions also forward session commands. Ignoring
+    these is harmless, but a command that concerns a node was meant for the sender. Raises CommandError."""
     if command.needs_leader or "admin" not in command.flags:
         return command
     raise CommandError(f"ERR '{command.name}' concerns the node that was asked, which is to run a newer version first")

@@ -17,7 +17,7 @@ from redraft.shard.shard import NOT_PROPOSED, UNKNOWN_OUTCOME
 
 NO_LEADER = "CLUSTERDOWN no leader was found in time: the command was not executed"
 IS_MOVING = "CLUSTERDOWN the slot is on its way to another shard, which takes too long"
-"""So it does where one of the two shards has no leader."""
+"""The error for slots whose move takes too long, as it does when one of the two shards has no leader."""
 
 _TEXTS = {UNKNOWN_OUTCOME, NOT_PROPOSED, NO_LEADER, IS_MOVING, UNBLOCKED_BY_CHANGE}
 _ENCODED = tuple(encode(CommandError(text), 2) for text in sorted(_TEXTS))

@@ -1,7 +1,7 @@
 """What other nodes say: their links to here, and what becomes of each frame that comes over them.
 
 A frame is taken apart in an order that matters: Raft's messages first, so that what is passed on in the same frame
-finds whoever leads now. A node that sends something else than frames is not obeyed but cut off; it may dial again.
+finds whoever leads now. A node that sends something other than frames is not obeyed but cut off; it may dial again.
 
 Invariant: a node has one link to here that counts, its newest.
 
@@ -60,7 +60,7 @@ class Hears(Protocol):
 
 
 class Side(Protocol):
-    """What is asked of a node's side of a shard."""
+    """What this module needs from a node's side of a shard."""
 
     clocks: Clocks
     evictor: Evictor
@@ -82,7 +82,7 @@ class Side(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     clock: Clock
     changes: ConfigChanges
@@ -125,8 +125,7 @@ class Incoming:
         self._early: dict[NodeId, Standing] = {}
         """What nodes have told about themselves before this one took part in its cluster."""
         self._leads: dict[int, tuple[NodeId, Term]] = {}
-        """Who said last, and in which term, that it leads a shard of which this node has nothing. There may be no side
-        of it here yet."""
+        """The last announced leader and term of each shard that this node does not hold. Its side may not exist yet."""
 
     def accept(self, session: Session, link: IncomingLink) -> None:
         """Another node has proved who it is: frames come from now on. An earlier link of it is of no use any more."""
@@ -198,7 +197,7 @@ class Incoming:
             self._node.door.on_lost(link.peer)
 
     def hears_no_more(self, peer: NodeId) -> None:
-        """What a node has sent, answers among it, may not arrive."""
+        """The link from a node is lost: what it has sent, including answers, may never arrive."""
         self._node.resting.on_link(peer)
         self._node.observer.elsewhere.on_lost(peer)
         for side in self._node.sides:
@@ -207,7 +206,7 @@ class Incoming:
             side.reads.on_lost(peer)
 
     def receive(self, session: Session, link: Link, data: bytes) -> None:
-        """Bytes have come over a link; one that sends what is no frame is cut, and told of."""
+        """Take bytes from a link. A link that sends a malformed frame is cut, and that is logged."""
         try:
             link.receive(data)
         except FrameError as error:
@@ -329,9 +328,8 @@ class Incoming:
 
 
 def _can_install(side: Side, message: InstallSnapshot) -> bool:
-    """Whether a snapshot is here, and nobody uses the image that it will replace. The leader says again what it is not
-    told to have arrived: also when this node has said so, and that was lost; then Raft says it once more, and installs
-    nothing."""
+    """Whether a snapshot has arrived, and nobody uses the image that it will replace. The leader repeats its message
+    until it is acknowledged. If only the acknowledgement was lost, Raft sends it again and installs nothing."""
     raft, index = side.shard.raft, message.meta.index
     if index <= raft.commit_index:
         return True

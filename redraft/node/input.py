@@ -23,11 +23,11 @@ if TYPE_CHECKING:
 
 
 CROWD = 4
-"""From so many clients a shard on it costs less to execute their reads together."""
+"""With at least this many clients per shard, it is cheaper to execute their reads together."""
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     desk: Desk
     front: Front

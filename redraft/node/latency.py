@@ -47,7 +47,7 @@ class LatencyMonitor:
             samples.append(Sample(time_s, latency_ms))
 
     def reset(self, names: list[str]) -> int:
-        """Forget the named events, or all; how many there were."""
+        """Forget the named events, or all. Returns how many there were."""
         found = [name for name in names if name in self.events] if names else list(self.events)
         for name in found:
             del self.events[name]

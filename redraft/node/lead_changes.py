@@ -1,4 +1,4 @@
-"""Who has led a shard lately, and why it is another one now: for the log, and for who wants to know it later.
+"""A shard's recent leaders and why they changed, for the log and for later inspection.
 
 A node tells what it knows. Whether a leader that was heard until the end has handed over, or lost its majority, is in
 that one's log alone.
@@ -24,7 +24,7 @@ class LeadChange(NamedTuple):
     leader: NodeId
     term: Term
     reason: str
-    """Why nobody else does."""
+    """Why the leader changed."""
 
 
 class LeadChanges:
@@ -35,7 +35,7 @@ class LeadChanges:
         self.count = 0
         """How often a node has begun to lead, as far as this one has heard."""
         self.another_ms = -1
-        """When it was last another one than before, or the first, on the monotonic clock; -1 if never."""
+        """The monotonic time at which a different node, or the first, last became leader; -1 if never."""
         self.lost_ms = -1
         """When this node itself has last ceased to lead, on the monotonic clock; -1 if never."""
         self._reason = FIRST
@@ -43,7 +43,7 @@ class LeadChanges:
     def on_ended(
         self, steady_ms: int, leader: NodeId, *, here: bool, handed_over: bool, silent_ms: int, patience_ms: int
     ) -> None:
-        """A node leads no more. `silent_ms`: so long nothing had come from it; after `patience_ms` members look for
+        """A node no longer leads. `silent_ms`: so long nothing had come from it; after `patience_ms` members look for
         another leader."""
         if here:
             self.lost_ms = steady_ms
@@ -54,7 +54,7 @@ class LeadChanges:
             self._reason = f"node {leader} gave it up, or others did not hear it"
 
     def on_begun(self, time_ms: int, steady_ms: int, leader: NodeId, term: Term) -> str:
-        """A node leads; why it does."""
+        """Record that a node has become leader. Returns the reason."""
         self.count += 1
         if not self.kept or self.kept[-1].leader != leader:
             self.another_ms = steady_ms

@@ -4,7 +4,7 @@ A node *serves* when it leads, has applied all that earlier leaders committed, i
 (or is alone). The lease is looked at after a request was read, never before: what came in while the process was paused
 may be newer than another leader (`permission`).
 
-Invariant: when this node leads no more, all who owe something because it did are told at once (`on_lost`), before
+Invariant: when this node no longer leads, all who owe something because it did are told at once (`on_lost`), before
 anything else is executed.
 """
 
@@ -49,13 +49,13 @@ HOLD_NS = 3_000_000
 
 
 class Proposes(Protocol):
-    """Who makes log entries of what was gathered."""
+    """Makes log entries of what was gathered."""
 
     def propose(self, *, everything: bool = False) -> None: ...
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     clock: Clock
     clocks: Clocks
@@ -83,7 +83,7 @@ class Host(Protocol):
 
 
 class Hears(Protocol):
-    """Who knows how long the leader has been silent."""
+    """Knows how long the leader has been silent."""
 
     def silent_ms(self) -> int: ...
 
@@ -103,13 +103,13 @@ class Leadership:
         """The leader and the term when this was last looked at."""
         self._telling = Timer(lambda: None)
         self.on_lost: list[Callable[[], None]] = []
-        """Called in order when this node leads no more, before anything else is executed."""
+        """Called in order when this node no longer leads, before anything else is executed."""
         self.on_lost_by: list[Callable[[NodeId], None]] = []
-        """Called when another node leads no more."""
+        """Called when another node no longer leads."""
         self.on_won: list[Callable[[], None]] = []
         """Called when this node has begun to lead."""
         self.on_looked: Callable[[], None] = lambda: None
-        """Called when it was found out who leads, changed or not."""
+        """Called after each check of who leads, whether or not the leader has changed."""
         self.changes = LeadChanges()
         self._gives_up = False
         """Whether this node has begun to hand the shard over since it leads."""
@@ -153,7 +153,7 @@ class Leadership:
         return LEADER if node.serves else None
 
     def is_lost(self) -> bool:
-        """Whether this node leads no more, and those who owe something because it did are still to be told."""
+        """Whether this node has lost leadership and `on_lost` has not been called yet."""
         return self._led[0] == self._node.id and self._node.shard.raft.leader is None
 
     def hold_commit(self) -> None:
@@ -205,15 +205,15 @@ class Leadership:
                     raft.transfer_leader(heir)
 
     def give_up(self) -> None:
-        """Hand over whatever is led here to whoever has most of it, if somebody can take over."""
+        """Transfer each group that this node leads to its most up-to-date member, if one can take over."""
         for raft in (self._node.shard.raft, self._node.config.raft):
             if heirs := self.heirs(raft):
                 with suppress(RaftError):
                     self.hand_over(raft, max(heirs)[1])
 
     def heirs(self, raft: RaftNode) -> list[tuple[int, NodeId]]:
-        """The members that a group, which is led here, can be handed over to: how much of its log each has, and who.
-        Not those that are to be taken out of it, or of the cluster: they would hand it back."""
+        """The members that can take over a group that this node leads, each as (match index, id). Members that are
+        leaving the group or the cluster are left out: they would hand it back."""
         leader = raft.leader
         if leader is None:
             return []

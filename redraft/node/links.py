@@ -16,17 +16,17 @@ if TYPE_CHECKING:
 MOST_FRAME_BYTES = 3 << 30
 """One entry, and one request or answer, may each be as large as a client's largest command; all else is small."""
 FRESH_NS = 1_500_000_000
-"""So long a node counts as there that has shown that it is."""
+"""How long a node counts as alive after it has proved to be."""
 
 
 class Ticks(Protocol):
-    """What is asked of the door."""
+    """What this module needs from the door."""
 
     now: int
 
 
 class Receiver(Protocol):
-    """What has the links and pulses from other nodes, and takes what comes over them."""
+    """Owns the links and pulses from other nodes, and handles what arrives on them."""
 
     def accept(self, session: Session, link: IncomingLink) -> None: ...
 
@@ -46,7 +46,7 @@ class Receiver(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     liveness: Liveness
 
@@ -67,8 +67,8 @@ class IncomingLink:
         self.life = life
         """The name of the other node's process; empty for an older version."""
         self.since = self.silent_from = node.door.now
-        """The tick (see `door`) in which it began; and that from which on silence counts, since it was let in then or a
-        pulse excused it."""
+        """The tick (see `door`) in which the link began, and the tick from which silence counts: when it was admitted
+        or last excused by a pulse."""
         self.alive_at, self.alive_ns = at, at_ns
         """When the other node is known to have been there, as far as it has proved that (`door`)."""
         self.beat = 0
@@ -93,8 +93,7 @@ class IncomingLink:
             self._node.liveness.on_bytes(self.peer)
 
     def new_requests(self, data: bytes) -> list[Request]:
-        """What the other node passes on with bytes that wait to be received, but for what was told before.
-        Raises FrameError."""
+        """The requests in bytes that wait to be received, except those that were returned before. Raises FrameError."""
         frames, self._looked_at = self._frames.ahead(data, self._looked_at)
         return [request for frame in frames for request in frame.requests]
 

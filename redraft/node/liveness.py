@@ -11,7 +11,7 @@ step down. A pulse excuses, and does no more; leases, read indexes and commits r
 * nor is one excused that has come round in as many ticks as an election timeout has without being heard: it is held up
   now and then, but what it says does not arrive;
 * nor one that has been held up for `node-stall-timeout`;
-* a node that believes in another leader, or in none, is none that one waits for.
+* a node that believes in another leader, or in none, is not waited for.
 
 A process that is gone has no pulse, and is missed as soon as it would be without.
 
@@ -37,11 +37,11 @@ class Heard:
 
     def __init__(self) -> None:
         self.progress = 0
-        """The newest one."""
+        """The newest progress mark in the node's pulses."""
         self.counted = 0
-        """The last one that was counted."""
+        """The last progress mark that was counted in `rounds`."""
         self.rounds = 0
-        """In how many ticks here it was seen to have come round, since anything came from it but pulses."""
+        """In how many local ticks the node has shown progress since it last sent anything but pulses."""
         self.excused_ns = 0
         """When it was last excused."""
 
@@ -61,7 +61,7 @@ class Liveness:
         settings.on_change("heartbeat-interval", self._follow_interval)
         self._follow_interval()
 
-    # This node's own.
+    # This node's pulse.
 
     @property
     def board(self) -> Board:
@@ -76,14 +76,14 @@ class Liveness:
         self.on_progress()
 
     def add(self, group: GroupId, raft: RaftNode) -> None:
-        """The node is of another group."""
+        """Add this node's member of a further group."""
         self._rafts[group] = raft
 
     def _follow_interval(self) -> None:
         self._board.beats_every(self._settings.heartbeat_interval)
 
     def on_progress(self) -> None:
-        """The main thread has come round: what it has to say has left. Without a link nobody hears the pulse either."""
+        """The main thread has finished a tick and sent its messages. Without a link nobody hears the pulse either."""
         if not self._peers.has_links():
             return
         self._board.on_progress(self._clock.monotonic_ns())
@@ -96,11 +96,11 @@ class Liveness:
                 self._board.believes(group, *belief)
 
     def expect_progress(self, by_ns: int) -> None:
-        """The main thread counts as having come round then: it sleeps for longer, or has just woken."""
+        """Record when the main thread is next expected to make progress: it is going to sleep, or has just woken."""
         if self._peers.has_links():
             self._board.on_progress(by_ns)
 
-    # The others'.
+    # The pulses of other nodes.
 
     def _of(self, peer: NodeId) -> Heard:
         heard = self._heard.get(peer)

@@ -1,5 +1,5 @@
-"""Who is of the cluster, and where, as one node knows it: from the config table, from its groups, and from those who
-have told it themselves.
+"""The cluster's members and their addresses, as one node knows them from the config table, from its groups, and from
+the members themselves.
 
 What this leaves out: changing it (`node.membership`).
 """
@@ -26,19 +26,19 @@ log = logging.getLogger("redraft.cluster")
 
 
 class Hears(Protocol):
-    """Whoever knows which nodes show that they are there."""
+    """Knows which nodes show that they are there."""
 
     def is_silent(self, peer: NodeId) -> bool: ...
 
 
 class HasLinks(Protocol):
-    """Whoever knows which nodes have a link to this one."""
+    """Knows which nodes have a link to this one."""
 
     def linked_from(self) -> list[NodeId]: ...
 
 
 class Remembers(Protocol):
-    """Whoever knows what other nodes have promised."""
+    """Knows what other nodes have promised."""
 
     def known(self, node: NodeId, group: GroupId) -> Remembered: ...
 
@@ -52,7 +52,7 @@ class HasShard(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     config: ConfigGroup
     peers: Peers
@@ -114,12 +114,12 @@ class Members:
         self.heard: dict[NodeId, str] = {}
         """The addresses that nodes have told when they made a link to this one."""
         self.address_here = ""
-        """The address at which others reach this node; that of every address where it was not told."""
+        """The address at which others reach this node; the wildcard address if none was configured."""
         self.incarnation = ""
         """The random name that this node's directory got when it was made."""
         self._without: tuple[int, dict[GroupId, Collection[NodeId]]] = (0, {})
         self._gone: tuple[int, tuple[NodeId, ...]] = (0, ())
-        """By which version of the table, and what it says: who has nothing of each shard."""
+        """A cache: the table version, and the nodes that hold no replica of each shard by that version."""
         self.met: dict[NodeId, str] = {}
         """The incarnation of each node that this one has ever met."""
         self.remember: Callable[[NodeId, str], None] = lambda node, incarnation: None
@@ -141,10 +141,10 @@ class Members:
     def others(self) -> dict[NodeId, str]:
         """The nodes that this one should have links to, and where they are.
 
-        Until a new node has a table, it can answer who sends it one only if it knows that node from when it joined: its
-        log begins with the voters of the beginning, and those may all be gone. And who has a link to here wants
-        answers, though this node may not have heard yet that it is of the cluster; or though it was removed, since its
-        clients wait for them.
+        Until a new node has a table, it can answer the sender of one only if it knows that node from when it joined:
+        its log begins with the voters of the beginning, and those may all be gone. And a node that has a link to here
+        wants answers, though this node may not have heard yet that it is of the cluster; or though it was removed,
+        since its clients wait for them.
         """
         node = self._node
         members = self.in_groups()
@@ -167,7 +167,7 @@ class Members:
         )
 
     def statuses(self) -> list[MemberStatus]:
-        """Of all members, in the order of their ids."""
+        """The status of each member, in the order of their ids."""
         group, raft = self.of_all()
         leader = raft.leader
         found = []
@@ -196,7 +196,7 @@ class Members:
         return found
 
     def is_heard(self, node: NodeId) -> bool:
-        """Whether there are links to a node and from it, over which it shows to be there; this node is."""
+        """Whether a node has links in both directions and shows signs of life on them. True for this node itself."""
         return node == self._node.id or (self._node.peers.linked(node) and not self._node.door.is_silent(node))
 
     def unheard_voters(self) -> list[NodeId]:
@@ -232,9 +232,9 @@ class Members:
         return ""
 
     def is_stranger(self, peer: NodeId) -> bool:
-        """Whether a node never was a member, and this one would know of it: who hears the leader of the config group
-        hears of new members soon. Who does not may be behind, and must hear those that it does not know; that leader
-        may be one of them. (A learner takes who led last for the leader, for ever.)"""
+        """Whether a node is known never to have been a member. This node can know that only while it hears the config
+        group's leader. Otherwise it may be behind, and must listen to unknown nodes, since the leader may be one of
+        them. (A learner takes the last leader for the current one for ever.)"""
         config = self._node.config
         leader = config.raft.leader_id
         known = {*config.table.nodes, *self.in_groups(), leader}
@@ -254,7 +254,7 @@ class Members:
             raise OldCopyError(OLD_COPY)
 
     def of_shard(self, shard: Shard) -> Collection[NodeId]:
-        """The nodes of a shard's group; where this one is not of it, those that shall be."""
+        """The members of a shard's group; if this node is not one of them, the intended members."""
         record = self._node.config.table.shards.get(shard.group)
         return shard.raft.conf.members() or (() if record is None else record.replicas)
 
@@ -272,7 +272,7 @@ class Members:
         return found
 
     def was_removed(self) -> bool:
-        """Whether this node is of the cluster no more, as far as it has heard."""
+        """Whether this node is no longer in the cluster, as far as it has heard."""
         return self.is_gone(self._node.id)
 
     def is_gone(self, node: NodeId) -> bool:

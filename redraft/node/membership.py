@@ -53,7 +53,7 @@ PATIENCE_MS = 10_000
 
 
 class Side(Protocol):
-    """What is asked of a node's side of a shard."""
+    """What this module needs from a node's side of a shard."""
 
     leadership: Leadership
     redirect: Redirect
@@ -62,7 +62,7 @@ class Side(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     changes: ConfigChanges
     clock: Clock
@@ -94,7 +94,7 @@ class _Waiting(NamedTuple):
     deadline_ns: int
     doing: str
     hindrance: Callable[[], str]
-    """What keeps it from being done, to be told when it takes too long; empty if nothing is known to."""
+    """Says what is holding the change up, for the timeout error; empty if nothing is known."""
 
 
 def _nothing() -> str:
@@ -109,7 +109,7 @@ class Membership:
         self._waiting: list[_Waiting] = []
 
     def join(self, session: Session, address: str, incarnation: str, level: int) -> Reply:
-        """Admit a new node: what it needs to know."""
+        """Admit a new node, and answer with what it needs to know."""
         node = self._node
         if is_anywhere(node.members.address(node.id)):
             raise CommandError(
@@ -126,7 +126,7 @@ class Membership:
             # behind a snapshot, and the new one may be sent all of it.
             founders = node.config.raft.first_conf.voters
             addresses = [word for each in table.nodes for word in (each, self._node.members.address(each).encode())]
-            # (Who knows one shard only is told of none. Of those that were added since it hears by the table.)
+            # (A node that knows only one shard is told of none. It learns of later shards from the table.)
             first_shards = table.first_shards or len(node.sides)
             shards = [first_shards] if first_shards > 1 or table.copies else []
             shards += [table.copies] if table.copies else []

@@ -1,17 +1,17 @@
-"""What this node and the others have promised in their groups, and who comes back with less.
+"""What this node and the others have promised in their groups, and which nodes come back with less.
 
-Theory (the argument for safety stands in `raft.forgetting`). A promise is no good if only the one that made it knows
-of it: its disk may be put back to an older copy, or lose what `appendfsync everysec` had not synced. So each node
-tells all others, in the first frame of each link and then as things change, how far it is, and which starts it has
-had; and each remembers the most that it has heard of every other, a leader also what it was acknowledged, whoever was
-voted for that vote. What is remembered is told back. So who comes back with less hears of it from the first that
+Theory (the argument for safety stands in `raft.forgetting`). A promise is no good if only the one that made it knows of
+it: its disk may be put back to an older copy, or lose what `appendfsync everysec` had not synced. So each node tells
+all others, in the first frame of each link and then as things change, how far it is, and which starts it has had; and
+each remembers the most that it has heard of every other, a leader also what it was acknowledged, whoever was voted for
+that vote. What is remembered is told back. So a node that comes back with less hears of it from the first node that
 knows, and that one trusts it no more until it has caught up.
 
 What is remembered is kept on disk, without an fsync, now and then and with each new start: losing some of it loses
 only a chance to recognise somebody. What the node knows of its own starts, and that it has forgotten something, is
 durable before anything is said.
 
-Nobody need be there who knows more where the files themselves tell that they are a copy: a node keeps when its data
+No witness is needed if the files themselves show that they are a copy: a node keeps when its data
 directory was born, by the file system, and a copy was born later. How old it is, and what was promised since, it
 cannot tell; so the node takes itself for forgetful until it has heard the others.
 
@@ -78,13 +78,13 @@ class HasShard(Protocol):
 
 
 class HasDisk(Protocol):
-    """Who looks at this node's disk."""
+    """Monitors the free space on this node's disk."""
 
     is_full: bool
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     config: ConfigGroup
     members: Members
@@ -115,7 +115,7 @@ class Lives(msgspec.Struct):
     left: dict[int, Had] = {}
     """What the node had in each group that it was taken out of."""
     put_back: set[int] = set()
-    """Of the groups in which it has forgotten something those of which the disk has an older state altogether."""
+    """The groups in `forgotten` for which the whole disk was put back to an older state."""
 
 
 def without_left(lives: bytes) -> bytes:
@@ -141,7 +141,7 @@ class _Told:
 
     def __init__(self, head: Standing, groups: list[GroupStanding]) -> None:
         self.head = head
-        """All but the groups."""
+        """The standing without its groups."""
         self.groups = {each.group: each for each in groups}
         self.ticks = 0
         """How many ticks ago that was."""
@@ -170,7 +170,7 @@ class Memory:
         """What each has told of its groups."""
         self._told: dict[NodeId, _Told] = {}
         self._made_of: dict[GroupId, tuple[object, ...]] = {}
-        """For each group all that its standings were made of at the last tick."""
+        """For each group, the inputs from which its standings were computed at the last tick."""
         self._forgetful_ticks = 0
         """How many ticks ago this node was last told that it has forgotten something."""
         self._unsaved = False
@@ -213,7 +213,7 @@ class Memory:
         that has forgotten, until it has heard them. (Where the group is new to all, that takes a moment.)"""
         if not raft.is_alone and not raft.conf.is_unknown:
             lives = self._lives
-            # Who has lost a log of this group has also lost the entry of the config group by which it had begun it.
+            # A node that lost this group's log also lost the config entry by which it had begun that log.
             went_back = CONFIG_GROUP in lives.forgotten or any(CONFIG_GROUP in start.whole for start in lives.starts)
             lives.forgotten[group] = Remembered(number=lives.number) if went_back else NEW
             self._forgetful_ticks = 0
@@ -255,7 +255,7 @@ class Memory:
         self.keep_lives(msgspec.json.encode(self._lives))
 
     def take_unsaved(self) -> bytes | None:
-        """What is to be kept of what is known of others; None when nothing has changed since the last call."""
+        """The knowledge about other nodes that should be saved; None if nothing has changed since the last call."""
         if not self._unsaved:
             return None
         self._unsaved = False
@@ -312,7 +312,7 @@ class Memory:
                 self._node.peers.offer_standing(peer, structs.replace(head, groups=tuple(self._of_groups(peer, awake))))
 
     def _has_changed(self, group: GroupId, raft: RaftNode) -> bool:
-        """Whether anything is another than at the last tick of what some node is told of a group."""
+        """Whether anything that nodes are told about a group has changed since the last tick."""
         known = [self._others.get(peer, {}).get(group) for peer in self._node.peers.linked_to()]
         made_of = (
             raft.term, raft.promised(), raft.log_end(), raft.conf, raft.applied_conf, raft.forgetful,
@@ -366,11 +366,11 @@ class Memory:
         return GroupStanding(group, raft.term, raft.promised(), log_end, voters, raft.forgetful, has_left=has_left)
 
     def _for(self, peer: NodeId, told: GroupStanding, raft: RaftNode) -> GroupStanding:
-        """The same with what is remembered of one node."""
+        """A group's standing, together with what this node remembers about the receiver."""
         return structs.replace(told, of_you=self._known(peer, GroupId(told.group), raft))
 
     def _known(self, peer: NodeId, group: GroupId, raft: RaftNode) -> Remembered:
-        """What is known of a node's promises in a group; of who is of the cluster no more nothing is kept."""
+        """What a node is known to have promised in a group. Nothing is kept about removed nodes."""
         if self._node.members.is_gone(peer) or peer in self._node.members.without(group):
             return Remembered()
         known = self._others.get(peer, {}).get(group, Remembered())
@@ -397,7 +397,7 @@ class Memory:
         self._follow()
 
     def _hear_of_itself(self, sender: NodeId, told: GroupStanding, raft: RaftNode) -> None:
-        """What a node remembers of this one may be more than it has."""
+        """Check whether another node remembers more of this node's promises than this node has."""
         if not raft.conf.is_unknown and has_forgotten(self._lives.starts, told.group, told.of_you):
             self._forget(GroupId(told.group), raft, told.of_you, f"node {sender} remembers")
 
@@ -502,10 +502,10 @@ class Memory:
         """See whether all voters that can be known were heard, or most have forgotten and were waited for."""
         answers = {peer: told for peer in sorted(self._heard) if (told := self._answer(peer, group)) is not None}
         halves = [half for half in (raft.conf.voters, raft.conf.outgoing) if half]
-        # Who was removed from the cluster is of the group no more; this node may have forgotten that as well.
+        # A node removed from the cluster has left the group; this node may have forgotten that as well.
         gone = set(self._node.members.gone(MOST_GONE)).union(*(self._heard[peer].gone for peer in answers))
         others = _voters(raft).union(*(told.voters for told in answers.values() if not told.has_left))
-        # Who has left may have seen others come.
+        # A node that has left may have seen others join.
         while more := {each for peer in others & answers.keys() for each in answers[peer].voters} - others:
             others |= more
         others -= gone | {raft.id}
@@ -528,7 +528,7 @@ class Memory:
         raft.recollect(floor, max((told.term for told in heard), default=raft.term), may_stand=most_forgot)
 
     def _has_waited(self, group: GroupId, raft: RaftNode) -> bool:
-        """Whether those who are not there were waited for."""
+        """Whether this node has waited long enough for the absent voters."""
         elections = self._forgetful_ticks / raft.election_ticks
         if group not in self._lives.put_back:
             return elections > PATIENCE_ELECTIONS
@@ -565,7 +565,7 @@ class Memory:
         return self._known(node, group, dict(self._rafts())[group])
 
     def with_full_disks(self) -> list[NodeId]:
-        """The other nodes that say that theirs is."""
+        """The other nodes that report a full disk."""
         return [peer for peer, standing in self._heard.items() if standing.disk_is_full]
 
     def is_forgetful(self, node: NodeId) -> bool:

@@ -1,8 +1,8 @@
 """What a node tells Prometheus: the figures of INFO, REDRAFT SHARDS and their kin, under names by its rules.
 
-A metric is declared once, with how it is read; docs/metrics.md has the same table, as a test sees to. None is of a key
-or of a client, so that there are never many. Those of shards are read together, shard by shard (`shard_metrics`). There
-may be a thousand shards, so clients have their turn in between: `scrape` yields None there.
+A metric is declared once, with how it is read; docs/metrics.md has the same table, as a test sees to. No metric is
+labelled by key or by client, so that there are never many. Those of shards are read together, shard by shard
+(`shard_metrics`). There may be a thousand shards, so clients have their turn in between: `scrape` yields None there.
 
 Histograms have a bucket for each fourfold time, made of counts by powers of two.
 """
@@ -57,7 +57,7 @@ class Side(readiness.Side, shard_metrics.Side, Protocol):
 
 
 class Host(readiness.Host, Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     channels: Channels
     clocks: Clocks

@@ -32,7 +32,7 @@ class Migration:
     """The database that they are in here."""
     destination: int
     timeout_ms: int
-    """For each step over the network."""
+    """The timeout of each network operation."""
     keys: list[bytes]
     copies: bool = False
     replaces: bool = False
@@ -41,11 +41,11 @@ class Migration:
 
 
 CARRIER_ADDRESS = "migrate"
-"""The address of the client by which a node does a MIGRATE: nobody has sent what it says."""
+"""The address of the internal client that carries out a MIGRATE."""
 
 
 class Carrier(Protocol):
-    """Whatever moves keys to another server."""
+    """Moves keys to another server."""
 
     @property
     def cached_connections(self) -> int:

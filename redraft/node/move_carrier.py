@@ -57,22 +57,22 @@ if TYPE_CHECKING:
 log = logging.getLogger("redraft.cluster")
 
 FEW_CHANGES = 100
-"""So many changed keys are brought while the slots are sealed."""
+"""The slots are sealed once at most this many changed keys remain to be sent."""
 MOST_ROUNDS = 20
-"""So often changes are brought before the slots are sealed however many there are."""
+"""After this many rounds of sending changes, the slots are sealed however many remain."""
 COPIES = "copies"
 """The phase in which all keys are brought for the first time."""
 FOR_GOOD = 1 << 62
-"""Stands for an attempt behind which there is none."""
+"""An attempt number that is higher than any real one."""
 CLOSE_MS = 1000
-"""The times of two shards' states are the same, if they may differ by no more."""
+"""Two shards' state times count as equal if they differ by no more than this."""
 REFUSALS = (b"-" + errors.OUT_OF_MEMORY.encode(), b"-" + errors.NO_DISK.encode(), b"-ERR ")
 """With these the destination refuses keys until somebody does something about it; but see `STALE`. Others come from a
 node that does not lead, or not yet."""
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     changes: ConfigChanges
     clock: Clock
@@ -98,13 +98,13 @@ class Progress:
     def __init__(self, started_ns: int, began_ms: int) -> None:
         self.started_ns = started_ns
         self.began_ms = began_ms
-        """The same, by the wall clock."""
+        """When the move began, by the wall clock."""
         self.attempts = 0
         self.phase = "waits"
         self.percent = 0
-        """How much of what there is was brought, those keys left out that have changed since."""
+        """The percentage that was copied, not counting keys that have changed since."""
         self.keys = 0
-        """Keys that were brought, those twice that have changed since."""
+        """How many keys were copied; a key that changed and was copied again counts twice."""
         self.size_bytes = 0
         self.pause_us = 0
         """How long commands for the slots have waited."""
@@ -132,7 +132,7 @@ class Carrier:
         self._said_ms = 0
         """When the last word to the destination was said."""
         self._last_key = b""
-        """The last one of the part that was brought last. One that is large is that."""
+        """The last key of the most recent part. A large key always ends its part."""
         self.term = self._side.shard.raft.term
         self._attempt = 0
         self._begin_attempt()
@@ -141,7 +141,7 @@ class Carrier:
         self._attempt = self.term << 32 | self.progress.attempts
         self.progress.attempts += 1
 
-    # Who is told of changes (see `Keyspace.observe`).
+    # The observer of the keyspace (see `Keyspace.observe`).
 
     def on_write(self, database: Database, key: bytes, told: bool) -> None:
         """A key is about to change."""
@@ -160,7 +160,7 @@ class Carrier:
     # The steps.
 
     def _to(self, *words: bytes) -> Said:
-        """A word for the destination's log."""
+        """A command for the destination's log."""
         self._said_ms = self._side.clocks.now_ms()
         return Said(self._move.to, [b"REDRAFT", words[0], b"%d" % self._number, *words[1:]])
 
@@ -211,7 +211,7 @@ class Carrier:
             self._end(is_done=True)
 
     def _undo(self) -> Steps:
-        """The slots are sealed, and whether the destination owns them is to be found out."""
+        """The slots are sealed: find out whether the destination owns them."""
         self.progress.phase = "finds out"
         answer = yield self._decline(self._attempt)
         if answer == encode(OWNED, 2):
@@ -231,7 +231,8 @@ class Carrier:
         return self._to(b"DECLINE", b"%d" % attempt, pack_slots(self._move.slots), self._began_with(self._move.to))
 
     def _receive(self) -> Generator[Said, bytes, bytes]:
-        """Have the destination delete what it has of earlier attempts, and take parts of this one; its answer."""
+        """Have the destination delete what it has of earlier attempts, and take parts of this one. Returns its
+        answer."""
         receive = b"%d" % self._attempt, pack_slots(self._move.slots), self._began_with(self._move.to)
         answer = encode(MORE, 2)
         while answer == encode(MORE, 2):
@@ -315,7 +316,7 @@ class Carrier:
     # What is brought.
 
     def _bring(self, number: int, part: list[bytes]) -> Said:
-        """A word with some keys. The next ones are said before it is answered."""
+        """A command that carries some keys. The next ones are sent without waiting for its answer."""
         said_ms, last_key = self._side.clocks.now_ms(), part[-2]
 
         def hear(answer: bytes) -> None:

@@ -12,9 +12,9 @@ from __future__ import annotations
 BUSY_A_SECOND = 500
 """A node that executes so many commands is busy."""
 LOOK_MS = 100
-"""Over so long they are counted, at least."""
+"""The shortest interval over which commands are counted."""
 REST_MS = 25
-"""From one piece of work to the next at a busy node."""
+"""The pause between two pieces of work at a busy node."""
 
 
 class MovePace:

@@ -16,9 +16,9 @@ from redraft.values.value import AnyValue, Divisible
 
 PART_KEYS = 250
 PART_BYTES = 128 * 1024
-"""About so much is brought by one entry. With four times as much a client of both shards waits four times as long."""
+"""The approximate size of one part. With four times as much, a client of both shards waits four times as long."""
 QUIET_FACTOR = 4
-"""So many times as much where there are hardly any clients: each entry costs each replica an fsync."""
+"""Parts are this many times larger at a nearly idle node, since each entry costs each replica an fsync."""
 
 Place = tuple[bytes, bytes]
 """The number of a database, and the name of a key in it."""

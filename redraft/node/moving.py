@@ -26,13 +26,13 @@ if TYPE_CHECKING:
 log = logging.getLogger("redraft.cluster")
 
 PREPARED_KEYS = 8192
-"""So many keys of a shard are found by slot at each Raft tick, in 4 ms, before slots move."""
+"""How many keys of a shard are indexed by slot in each Raft tick (4 ms), before slots move."""
 PAUSE_TICKS = 5
 """Raft ticks between an attempt that has failed and the next."""
 STUCK_TICKS = 100
-"""The same, if the next one is likely to fail as well."""
+"""Raft ticks until the next attempt, if that is likely to fail as well."""
 TURN_MS = 4
-"""So long a tick goes on with moves."""
+"""How long a tick works on moves."""
 
 
 class Moving:
@@ -41,14 +41,14 @@ class Moving:
     def __init__(self, node: Host) -> None:
         self._node = node
         self._talks: dict[int, Talk] = {}
-        """Of the moves that are being carried out, by number."""
+        """The talks of the running moves, by move number."""
         self.progress: dict[int, Progress] = {}
         self._rest: dict[int, int] = {}
         """Raft ticks until the next attempt of a move."""
         self._clearing: dict[GroupId, Talk] = {}
         self._pace = MovePace()
         self._stepped_ms = -1
-        """When the tick began that has gone on with moves last."""
+        """The start of the last tick that worked on moves."""
         self.is_held_up = False
         """Whether moves could go on, and this tick has no time for them."""
 
@@ -111,14 +111,14 @@ class Moving:
         self.step()
 
     def _prepare(self, moves: Moves) -> set[GroupId]:
-        """Every node that has a shard whose slots move finds its keys by slot, some at each tick; the shards where that
-        is not done yet."""
+        """Index by slot some keys of each local shard whose slots move. Returns the shards that are not finished
+        yet."""
         groups = {group for move in moves.values() for group in (move.source, move.to)}
         sides = [side for group in groups for side in self._node.sides[place_of(group) : place_of(group) + 1]]
         return {side.shard.group for side in sides if side.shard.keyspace.prepare_slots(PREPARED_KEYS)}
 
     def _clear(self) -> None:
-        """Have deleted what moves that are over have left behind, where this node leads: some at each Raft tick, unless
+        """Delete the keys that finished moves have left behind, where this node leads: some at each Raft tick, unless
         the next move waits for it (see `step`)."""
         for talk in list(self._clearing.values()):
             talk.step()
@@ -139,7 +139,7 @@ class Moving:
 
 
 def _clear_steps(group: GroupId, number: int, ownership: Ownership) -> Steps:
-    if number in ownership.leaving:  # who settles a recovery sees by this that the keys are not whole any more
+    if number in ownership.leaving:  # this tells a recovery that the keys are no longer complete
         slots = pack_slots(ownership.leaving[number].slots)
         yield Said(group, [b"REDRAFT", b"DECLINE", b"%d" % number, b"%d" % FOR_GOOD, slots, b""])
     answer = encode(MORE, 2)

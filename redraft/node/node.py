@@ -1,10 +1,10 @@
 """A node above its sockets: what a tick does, in order.
 
-Theory (design section 2). The server calls, at each wake-up: `begin_tick`; `receive` for every chunk of bytes that
-came in; then, as long as `collect` returns something to persist, persists it and calls `on_persisted`; then `end_tick`;
-and sends what stands in `outgoing`. A simulator does the same with time and disk of its own making. While a persist
-is under way in another thread the server skips `collect`, so writes gather into the next entry: group commit comes
-from nothing else.
+Theory (design section 2). The server calls, at each wake-up: `begin_tick`; `receive` for every chunk of bytes that came
+in; then, as long as `drive_raft` returns something to persist, persists it and calls `on_persisted`; then `end_tick`;
+and sends what stands in `outgoing`. A simulator does the same with time and disk of its own making. While a persist is
+under way in another thread the server skips `drive_raft`, so writes gather into the next entry: group commit comes from
+nothing else.
 
 Nothing here waits, reads a clock that was not handed in, or touches a file. What takes a disk's time is a *job*: the
 server runs it in a thread and calls its end back on the node's own thread.
@@ -132,8 +132,8 @@ class Node(Side):
                 side.replica.has_moved = True
 
     def speak(self) -> None:
-        """While what `collect` returned is still being made durable: say what does not wait for it. A node whose disk
-        hangs says no more, and is held for dead."""
+        """Send the Raft messages that need not wait for the persist under way. A node whose disk hangs stops sending
+        them, so that the others take it for dead."""
         if self.clock.monotonic_ns() - self._persists_since_ns >= self.settings.node_stall_timeout * 1_000_000:
             return
         self.peers.send_raft(self.config.group, self.config.raft.take_urgent())
@@ -154,7 +154,7 @@ class Node(Side):
             side.replica.end_tick(idle=idle)
 
     def has_rest(self) -> bool:
-        """Whether there is something for the next tick: commands, also half done, messages to others, or keys."""
+        """Whether work is left for the next tick: unfinished commands, published messages, or keys to move."""
         if self.desk.woken or self.desk.soon:
             return True
         return len(self.turns) > 0 or len(self.slices) > 0 or self.moving.is_held_up
@@ -192,7 +192,7 @@ class Node(Side):
                 side.on_raft_tick()
 
     def skip_raft_ticks(self, ticks: int) -> None:
-        """So many Raft ticks have passed in which nothing was due (`raft_clock`)."""
+        """Count Raft ticks that were skipped because nothing was due (`raft_clock`)."""
         self.resting.skip_ticks(ticks)
         self.door.skip_ticks(ticks)
         for raft in (self.config.raft, *(side.shard.raft for side in self.awake)):
@@ -223,7 +223,7 @@ class Node(Side):
         return structs.replace(words[0][1], states=states)
 
     def on_link_opened(self, peer: NodeId) -> None:
-        """What is sent to a node leaves from now on."""
+        """The link to a node is open, so messages can be sent to it."""
         self.peers.open(peer, self.clock.now_ms())
         self.resting.on_link(peer)
         self.placing.on_link_opened(peer)

@@ -1,8 +1,8 @@
 """Keyspace notifications: events of keys are published to the clients of this node (Redis: notify.c).
 
-Each replica makes them when it executes what is committed, and tells its own clients only: who listens at any node
-hears of every event once. Like all messages they are kept for nobody; what a node executes while it starts, or gets as
-a snapshot, is told to nobody.
+Each replica makes them when it executes what is committed, and tells its own clients only: a client that listens at any
+node hears of every event once. Like all messages they are kept for nobody; what a node executes while it starts, or
+gets as a snapshot, is told to nobody.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from redraft.shard.shard import Shard
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     channels: Channels
     settings: Settings
@@ -33,7 +33,7 @@ class Notifications:
         host.settings.on_change("notify-keyspace-events", self.follow)
 
     def follow(self) -> None:
-        """The setting may have changed: have events told, or not."""
+        """Turn notifications on or off, as the setting says."""
         chosen = self._host.settings.notify_keyspace_events
         self._classes = chosen.replace("A", "g$lshztxed") if "K" in chosen or "E" in chosen else ""
         executor = self._host.shard.executor

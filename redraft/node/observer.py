@@ -38,7 +38,7 @@ class Side(PassesOn, Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     clock: Clock
     desk: Desk
@@ -113,7 +113,7 @@ class Observer:
             self.latency.add(name, self._node.now_ms, took_ns // 1_000_000)
         session = owner if isinstance(owner, Session) else getattr(owner, "session", None)
         if session is None or "skip_slowlog" in command.flags or command.internal:
-            return  # where nobody has sent it, it is of the log
+            return  # a command without a client came from the log
         if session.address == CARRIER_ADDRESS:
             return
         words, took_us, number = shortened(command.shown(argv)), took_ns // 1000, NOT_SHOWN

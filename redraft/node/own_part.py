@@ -1,12 +1,12 @@
 """What one node answers for, of a command that concerns all shards (DBSIZE, SCAN, FLUSHALL).
 
-It is all of them, whoever leads each, but for clients that ask each leader for its part (`redirect moved`). Those go by
-a map of who leads what (CLUSTER SLOTS), which nobody tells them to look at again. Where it is old, they may leave out a
-node that leads by now, and nobody would answer for its shards, as long as the client asks for none of their keys. So a
-node answers also for the shards that a client may *believe* it to lead:
+It is all of them, whoever leads each, but for clients that ask each leader for its part (`redirect moved`). Such
+clients go by a map of who leads what (CLUSTER SLOTS), which nobody tells them to look at again. Where it is old, they
+may leave out a node that leads by now, and nobody would answer for its shards, as long as the client asks for none of
+their keys. So a node answers also for the shards that a client may *believe* it to lead:
 
 * all of them, for some seconds after another node led any: the client may have looked before that, and connected since;
-* later those that the node led when the client connected, and leads no more, until it has sent the client elsewhere
+* later those that the node led when the client connected, and no longer leads, until it has sent the client elsewhere
   once (MOVED): libraries look at the map then.
 
 A client may thus be told a key twice, as in any SCAN. What must not be done or counted twice (DBSIZE) it cannot be told
@@ -34,18 +34,18 @@ if TYPE_CHECKING:
     from redraft.shard.shard import Shard
 
 NEWS_MS = 10_000
-"""So long after another node leads, clients may connect that have been told of the one before."""
+"""For this long after a change of leader, new clients may still have a map with the former leader."""
 
 
 class Side(Protocol):
-    """What is asked of a node's side of a shard."""
+    """What this module needs from a node's side of a shard."""
 
     leadership: Leadership
     shard: Shard
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     redirect: Redirect
     slot_map: SlotMap
@@ -78,7 +78,7 @@ class OwnPart:
         """The places of the shards that the node answers for. What nobody leads for now is among them, and waited for,
         so that no shard is left out while it is handed over."""
         sides = self._node.sides
-        is_operators = "admin" in command.flags  # who asks how the cluster is asks one node (REDRAFT MOVES)
+        is_operators = "admin" in command.flags  # an operator asks one node about the cluster (REDRAFT MOVES)
         if self._node.redirect.applies_to(session) and not is_operators:
             led = [place for place in range(len(sides)) if self._leads(place)]
             if led and not (_may_be_twice(command) and self._node.steady_ms <= self._changed_ms() + NEWS_MS):
@@ -110,7 +110,7 @@ class OwnPart:
         ]
 
     def _may_believe(self, session: Session, until_ms: int) -> bool:
-        """Whether a client may hold for true what was so until then."""
+        """Whether a client may still believe something that stopped being true at the given time."""
         if until_ms < 0 or session.sent_away_ms >= until_ms:
             return False
         is_old_news = self._node.steady_ms > until_ms + NEWS_MS

@@ -25,8 +25,8 @@ LEAST_ELECTION_TICKS = 2
 
 
 def raft_config(settings: Settings, node: NodeId, shards: int = 1) -> RaftConfig:
-    """What the settings say to a member of a group, on a node with so many shards: what may be uncommitted is the
-    node's, and each has its part of it."""
+    """The Raft configuration that follows from the settings. The limit on uncommitted bytes is per node, and is divided
+    among its shards."""
     return RaftConfig(
         id=node,
         election_ticks=max(LEAST_ELECTION_TICKS, settings.election_timeout // settings.heartbeat_interval),
@@ -65,7 +65,7 @@ class Pace:
             )  # fmt: skip
 
     def tick(self) -> None:
-        """A Raft tick: tell of those whose settings are not this node's, each difference once."""
+        """A Raft tick: log the nodes whose settings differ from this node's, once for each difference."""
         for raft in self._shards:
             if raft.leader is not None:
                 self._compare(raft, raft.leader)

@@ -166,7 +166,7 @@ class Parts:
         """A random name of this process; INFO shows it as Redis does."""
         self.started_ns = clock.monotonic_ns()
         self.started_us = clock.now_us()
-        """The wall clock then: uptime is measured by the other one."""
+        """The wall clock at the start. Uptime is measured by the monotonic clock."""
 
         self.now_ms: int = clock.now_ms()
         """The wall clock of this tick. It is only shown to people: no deadline goes by it."""
@@ -185,7 +185,7 @@ class Parts:
         """Whether commands of plain sessions may take the short road."""
         self.shutdown_requested: ShutdownRequest | None = None
 
-        # The server's.
+        # Set by the server.
         self.process: ProcessFacts = NoProcess()
         """What the server knows about the process."""
         self.carrier: Carrier = NoCarrier()

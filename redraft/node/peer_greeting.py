@@ -16,15 +16,15 @@ Versions before feature level 2 know no introductions (`Introduction`). One that
 is the wrong number of arguments, and is greeted without; one that greets without is answered without, until the table
 says that all know better.
 
-Without a `cluster-secret` the password (`requirepass`) is the secret, if there is one: else who is kept out as a client
-would come in as a node. A password is weaker than a secret should be, and who names the cluster is shown a proof made
-with it: so it is stretched first, that guessing takes long.
+Without a `cluster-secret` the password (`requirepass`) is the secret, if there is one: else anyone who is kept out as a
+client would come in as a node. A password is weaker than a secret should be, and anyone who names the cluster is shown
+a proof made with it: so it is stretched first, that guessing takes long.
 
 The version changes only where nodes of two versions could not understand each other; they refuse each other then. What
 they can pass over, or ask the feature level for (`levels`), does not change it.
 
-The address is where the one that dials is to be reached: who was admitted a moment ago may know nobody else of the
-cluster as it is now, and could not answer its leader. With SNAPSHOT for FRAMES the bytes of a snapshot follow (see
+The address is where the one that dials is to be reached: a node that was admitted a moment ago may know nobody else of
+the cluster as it is now, and could not answer its leader. With SNAPSHOT for FRAMES the bytes of a snapshot follow (see
 `server.snapshots`), which shall not hold up heartbeats; with PULSE the node's pulse (see `pulse`).
 """
 
@@ -50,7 +50,7 @@ REFUSED = "ERR this node does not take that peer: "
 OUTCAST = "OUTCAST this node does not take that peer any more: "
 """How the refusal begins for a node that has proved who it is and must stop, since the cluster has it no more."""
 REMOVED = "was removed from the cluster"
-"""How it ends where that is said of the node for good; there are other reasons."""
+"""How that refusal ends if the node was removed for good; there are other reasons."""
 
 
 class GreetingError(RedraftError):
@@ -66,7 +66,7 @@ class Cluster(NamedTuple):
     """`requirepass`; it may change while the node runs."""
 
     def key(self, *, introduced: bool) -> bytes:
-        """What proofs are made with; older versions, which do not introduce themselves, know no password there."""
+        """The key for proofs. Older versions, which do not introduce themselves, never use the password as the key."""
         if self.secret or not self.password or not introduced:
             return self.secret
         return _stretched(self.password, self.id)
@@ -89,12 +89,12 @@ _decode = msgspec.msgpack.Decoder(Introduction).decode
 
 
 def encode_introduction(introduction: Introduction) -> bytes:
-    """As it is told, and proved."""
+    """The bytes of an introduction, as they are sent and covered by the proof."""
     return _encode(introduction)
 
 
 def decode_introduction(told: bytes | None) -> Introduction:
-    """What was told; nothing by an older version. Raises GreetingError."""
+    """Decode an introduction; older versions send none. Raises GreetingError."""
     if told is None:
         return Introduction()
     try:
@@ -104,8 +104,7 @@ def decode_introduction(told: bytes | None) -> Introduction:
 
 
 def proof(cluster: Cluster, role: bytes, incarnation: str, hello: Hello, told: bytes | None) -> bytes:
-    """Shows that its maker, of that incarnation and who has told that of itself, knows the secret; `role` is who it is,
-    b"dials" or b"answers"."""
+    """A proof that a node with this incarnation and introduction knows the secret. `role` is b"dials" or b"answers"."""
     names = [role, cluster.id.encode(), b"%d" % hello.sender, b"%d" % hello.to, incarnation.encode()]
     text = b" ".join([*names, hello.nonces.hex().encode(), *([] if told is None else [told.hex().encode()])])
     key = cluster.key(introduced=told is not None)
@@ -124,7 +123,8 @@ class Answerer(NamedTuple):
 
 
 def answer_hello(own: Answerer, argv: list[bytes], nonce: bytes) -> tuple[Hello, list[bytes]]:
-    """Look at what a node that dials has said; what to hold it to, and the reply. Raises CommandError."""
+    """Check the greeting of a node that dials. Returns the Hello that its proof must match, and the reply. Raises
+    CommandError."""
     version, cluster_id, sender, to, their_nonce, *introduced = argv
     if version != VERSION:
         raise CommandError(f"{REFUSED}it speaks version {version.decode('latin-1')}, this node {VERSION.decode()}")

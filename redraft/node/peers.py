@@ -44,11 +44,11 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     group: GroupId = FIRST_SHARD_GROUP
     """The shard whose leader is asked."""
     began_ms: int = 0
-    """Since when its client waits for it, if that has lost an earlier leader."""
+    """When the client began to wait, if that was under an earlier leader."""
     epoch: int = 0
-    """The shard's, as the config table says that the sender has; 0 where it has none, or is of an older version."""
+    """The shard's epoch in the sender's config table; 0 if the sender has none, or runs an older version."""
     is_internal: bool = False
-    """Whether the command is one of the log's own words, of the node itself and of no client."""
+    """Whether the command is an internal one, sent by the node itself and not by a client."""
 
 
 class Answer(msgspec.Struct, frozen=True, array_like=True):
@@ -85,7 +85,7 @@ class ReadIndex(msgspec.Struct, frozen=True, array_like=True):
     """The number under which the node has asked."""
     index: Index = Index(0)
     time_ms: int = 0
-    """The leader's clock: who asks for a key that is due by it must ask the leader."""
+    """The leader's clock. A read of a key that has expired by this time must go to the leader."""
     refused: bool = False
     """The receiver does not lead that shard, or has none of that name."""
     group: GroupId = FIRST_SHARD_GROUP
@@ -97,7 +97,7 @@ class KeyUses(msgspec.Struct, frozen=True, array_like=True):
     database: int
     keys: list[bytes]
     counts: list[int]
-    """How often each was."""
+    """How often each key was read."""
     group: GroupId = FIRST_SHARD_GROUP
 
 
@@ -123,7 +123,7 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
     proposals: list[Proposal] = []
     """Changes of the config table that the sender asks for."""
     clocks: ClockWord | None = None
-    """A few times a second, with what else there is to say."""
+    """The sender's clocks, added a few times a second to a frame that leaves anyway."""
     lives: dict[NodeId, str] | None = None
     """Which nodes the sender hears, and which life of each (see `door`); None where nothing is said of that."""
     beat: int = 0
@@ -138,7 +138,7 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
     asked_groups: list[GroupId] = []
     """The shard of each of `asks`. An older version names none, and means the first one."""
     asked_epochs: list[int] = []
-    """And its epoch, as `Request` has it."""
+    """The epoch of each of those shards, as in `Request`."""
     leads: list[tuple[GroupId, Term]] = []
     """Shards that the sender leads, and in which term, if the receiver is not of their groups and hears it from nobody
     else."""
@@ -198,7 +198,7 @@ class Peers:
         self._sizes: dict[NodeId, int] = {}
         """How many bytes of requests and answers each node's next frame has."""
         self._full: list[tuple[NodeId, Frame]] = []
-        """Frames that have enough of them, in order; they leave before the next one."""
+        """The frames that are full, in order; they leave before the current one."""
         self._untold: set[NodeId] = set()
         """Nodes whose next frame tells what this node's clocks show."""
         self._lives: dict[NodeId, str] | None = None
@@ -335,7 +335,7 @@ class Peers:
             queue.proposals.append(proposal)
 
     def keep_alive(self, lives: dict[NodeId, str], beat: int) -> None:
-        """Say something to every node with the next tick, though there be nothing else to say: whom this one hears."""
+        """Send every node a frame with the next tick, if only to report which nodes this one hears."""
         self._lives, self._beat = lives, beat
 
     def echo(self, peer: NodeId, beat: int) -> None:

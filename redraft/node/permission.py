@@ -9,7 +9,7 @@ with them, made after they were read:
 * of one that was told a read index (`forwarding`, `reads`): it was asked for after they were read;
 * of one of whose reads nothing is demanded (`reads.read_now`).
 
-A session's backlog came in later than what the permission is for, perhaps; so who goes on with it gets another.
+A session's backlog came in later than what the permission is for, perhaps; so it needs a new permission.
 Without a permission the router executes nothing that needs data, but has the leader do it (`away`).
 """
 
@@ -23,11 +23,11 @@ class Right(enum.Enum):
     """Why commands may be executed here."""
 
     LEADER = "leader"
-    """This node led, and nobody else could, when they had been read."""
+    """This node was the only possible leader after the commands were read."""
     INDEX = "index"
-    """This node has applied what the leader, asked after they had been read, had committed."""
+    """This node has applied up to a read index that it requested after the commands were read."""
     STALE = "stale"
-    """They only ask for what this node has, however old it is."""
+    """The commands accept this node's data, however old."""
 
 
 class Permission(NamedTuple):

@@ -2,8 +2,8 @@
 
 The leader of each group brings its members in line, one step after the other (`cluster.placement`): a new node joins as
 a learner, is sent what it lacks, and becomes a voter by itself once it lacks little. The config group's leader sees to
-the table itself: it strikes out who has left, and has replicas moved where they are not spread (`cluster.spread`), a
-few shards at a time.
+the table itself: it strikes out the nodes that have left, and has replicas moved where they are not spread
+(`cluster.spread`), a few shards at a time.
 
 A node that was taken out of a shard lets go of what it has, and says so. Its own copy of the table may be old, and it
 may have been given the shard again since. So before it deletes anything it has the config group decide something, and
@@ -57,11 +57,11 @@ log = logging.getLogger("redraft.cluster")
 LOOK_TICKS = 10
 """Raft ticks between two looks whether the groups' members are those that the table wants."""
 TELL_AGAIN_TICKS = 50
-"""After so many of them nodes are told once more who leads the shards of which they have nothing."""
+"""Raft ticks after which nodes are told again who leads the shards that they do not hold."""
 LAST_LOOKS = 6
-"""After so many of them a node that was removed is listened to no more, should it not have stopped by then."""
+"""After this many checks, the link from a removed node is cut if that node has not stopped."""
 MOST_MOVED = 2
-"""So many shards have replicas moved at once."""
+"""The most shards whose replicas move at the same time."""
 
 
 class LetsGo(Protocol):
@@ -79,7 +79,7 @@ class HasShard(Protocol):
 
 
 class Side(Protocol):
-    """What is asked of a node's side of a shard."""
+    """What this module needs from a node's side of a shard."""
 
     leadership: Leadership
     serves: bool
@@ -92,7 +92,7 @@ class Side(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     changes: ConfigChanges
     clock: Clock
@@ -115,20 +115,20 @@ class Host(Protocol):
 
 
 class Placing:
-    """One node's part in that."""
+    """One node's part in bringing the groups' members in line with the config table."""
 
     def __init__(self, node: Host) -> None:
         self._node = node
         self._look_at = 0
         """The tick in which all is looked at next."""
         self._version = 0
-        """Of the config table that was seen last."""
+        """The last version of the config table that this node has seen."""
         self._placed = 0
-        """That by which all shards were looked at last, if nothing is left to be done by it."""
+        """The table version against which all shards were last checked, if that left nothing to do."""
         self._gone: dict[NodeId, int] = {}
-        """Nodes with a link to here that are of the cluster no more, and how many looks have found that."""
+        """Nodes with a link to here that are no longer in the cluster, and how many looks have found that."""
         self._announced = False
-        """Whether the table says of this node what is true, or is asked to."""
+        """Whether the table's record of this node is up to date, or an update was proposed."""
         self._letting_go: set[GroupId] = set()
         """Shards that this node was taken out of, while the config group is asked for the newest table, or told that
         nothing is left here."""
@@ -182,7 +182,8 @@ class Placing:
         return [node for node in self._node.config.table.nodes if not self._node.members.is_heard(node)]
 
     def spread(self, gone: Collection[NodeId] = ()) -> bool:
-        """Have the next replica moved that is not where it should be, if few are on their way; whether all is well."""
+        """Have the next replica moved that is not where it should be, if few are on their way. Returns whether nothing
+        needs to move."""
         node = self._node
         place = next_place(node.config.table, gone, self.silent())
         moving = self._moving()
@@ -216,8 +217,8 @@ class Placing:
             )
 
     def _cut_links(self) -> None:
-        """Listen no more to who was removed, once it has had time to hear of it in the log and to stop in order: its
-        clients wait for answers. Nor to who was let in while nobody could tell whether it is a member, and is none."""
+        """Cut the links from removed nodes, once they have had time to learn of their removal and answer their clients.
+        Also cut those from non-members that were admitted while their membership was unknown."""
         members, incoming = self._node.members, self._node.incoming
         most = {peer: LAST_LOOKS for peer in incoming.linked_from() if members.is_gone(peer)}
         most |= {peer: 1 for peer in incoming.linked_from() if members.is_stranger(peer)}
@@ -252,8 +253,9 @@ class Placing:
     def _strike_out(self) -> None:
         """The config group's leader takes those out of the table who have left all shards.
 
-        Who is out of the table stops as soon as it hears of that, so before that its vote is taken from it: else the
-        config group might need it yet, and for ever, to commit its own removal, or what stands in the log before it.
+        A node that is out of the table stops as soon as it hears of that, so before that its vote is taken from it:
+        else the config group might need it yet, and for ever, to commit its own removal, or what stands in the log
+        before it.
         """
         table, raft = self._node.config.table, self._node.config.raft
         for leaving in table.leaving():
@@ -268,7 +270,7 @@ class Placing:
                 self._node.changes.ask(Drop(leaving), self._on_kept)
 
     def _rise(self) -> None:
-        """The config group's leader has what all nodes know be used."""
+        """The config group's leader raises the feature level to the highest that all nodes support."""
         table = self._node.config.table
         if table.common_level() > table.level and not self._node.changes.pending():
             self._node.changes.ask(Rise(table.common_level()), self._on_kept)
@@ -279,10 +281,9 @@ class Placing:
             log.debug("the config table stays as it is: %s", error)
 
     def _tell_leads(self) -> None:
-        """Tell those of the shards that this node leads who hear nothing of them else. Who has nothing of a shard
-        believes it until there is other news, so it is said once, and again now and then: an older version forgets it
-        if it did not know of the shard yet. Who was taken out, and may not know that yet, would stand for election, and
-        is told in every tick."""
+        """Announce the shards that this node leads to the nodes outside their groups. Such a node believes it until it
+        hears otherwise, so it is repeated only now and then: an older version forgets it if it did not know the shard
+        yet. A node that was taken out and may not know it would stand for election, so it is told in every tick."""
         node, table = self._node, self._node.config.table
         if not table.copies:
             return
@@ -336,7 +337,8 @@ class Placing:
         self._letting_go.discard(group)
 
     def _ask_for_newest(self, side: Side) -> None:
-        """It changes nothing; but once it is decided here, this table is no older than the question."""
+        """Propose a change without effect. Once it is applied here, the local table is at least as new as the
+        proposal."""
         self._letting_go.add(side.shard.group)
         self._node.changes.ask(Rise(FIRST), partial(self._on_newest, side))
 
@@ -370,14 +372,14 @@ class Placing:
                 else:
                     self._place_group(side, side.shard.raft, record.replicas, table.leaving())
                 self._tell_who_left(side, record)
-        # Who leaves the cluster is of the config group until the table has it no more, so that it hears of that: as a
+        # A leaving node stays in the config group until it is out of the table, so that it hears of that: as a
         # learner in the end. It does not lead it, since it does not hear when it has left a shard.
         leaving = {node.id: NO_NODE} if node.id in table.leaving() else {}
         self._place_group(node.sides[0], node.config.raft, tuple(table.nodes), leaving)
 
     def _is_in_line(self, raft: RaftNode, record: ShardRecord) -> bool:
-        """Whether a shard's members are those that the table wants, and that knows who has left; or it is for others to
-        see to that."""
+        """Whether this node has nothing to do for a shard: its members match the table, which knows who has left, or
+        another node is responsible."""
         if not raft.conf.is_voter(raft.id):
             return True
         leaving = {*record.leaving}.union(self._node.config.table.leaving().keys() & record.replicas)
@@ -392,8 +394,8 @@ class Placing:
         )
 
     def _tell_who_left(self, side: Side, record: ShardRecord) -> None:
-        """The shard's leader says who is of its group no more. Any other replica may be behind: were it asked instead,
-        one that has nothing yet would let go of those who have everything."""
+        """The shard's leader reports which nodes have left its group. Another replica may be behind, and an empty one
+        would report the nodes that hold all the data."""
         node = self._node
         applied, newest = side.shard.applied.conf, side.shard.raft.conf
         if side.shard.raft.leader is None or applied.outgoing or newest.outgoing:
@@ -412,18 +414,18 @@ class Placing:
     ) -> None:
         """Take the next step of a group that is led here: of a side's shard, or of the config group by way of one."""
         if raft.leader is not None:
-            # Who has forgotten something votes when it has heard from all voters.
+            # A forgetful node votes once it has heard from all voters.
             is_heard = self._node.members.is_heard
             helpless = () if all(map(is_heard, raft.conf.voters)) else raft.distrusted
             step = next_step(raft.conf, wanted, leaving, self._caught_up(raft), raft.id, helpless)
             self._change_group(side, raft, step)
 
     def _place_shard(self, side: Side, record: ShardRecord) -> None:
-        """The same of a shard that is not on every node."""
+        """Take the next step for a shard that only some nodes hold."""
         raft = side.shard.raft
         if raft.leader is not None:
             leaving, members = self._node.config.table.leaving(), self._node.members
-            # Who has forgotten something waits for all that vote, so also for one that will never be back.
+            # A forgetful node waits for all voters, even for one that will never be back.
             lost = [each for each in leaving if not members.is_heard(each)] if raft.distrusted else []
             step = next_step_of_shard(raft.conf, record.replicas, self._caught_up(raft), raft.id, lost)
             self._change_group(side, raft, step)
@@ -442,7 +444,7 @@ class Placing:
         ]
 
     def table_version(self, side: HasShard) -> bytes:
-        """What a change of members says of the table that it follows."""
+        """The table version that a membership change carries."""
         return b"%d" % max(self._node.config.table.version, side.shard.applied.table_version)
 
     def _change_group(self, side: Side, raft: RaftNode, step: ConfChange | HandOver | None) -> None:

@@ -16,7 +16,7 @@ class Fsyncs:
         self.total_ns = 0
 
     def took(self, nanoseconds: int) -> None:
-        """One has ended."""
+        """Record the duration of an fsync."""
         self.total_ns += nanoseconds
         self.by_bits[min((nanoseconds // 1000).bit_length(), FSYNC_BUCKETS - 1)] += 1
 

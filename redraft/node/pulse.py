@@ -19,7 +19,7 @@ from redraft.errors import RedraftError
 from redraft.ids import MOST_SHARDS, NO_NODE, GroupId, NodeId, Term
 
 MOST_GROUPS = MOST_SHARDS + 1
-"""Groups whose leaders the board tells of: the config group and as many shards."""
+"""The most groups whose leaders fit on the board, counting the config group and the shards."""
 MOST_PULSE_BYTES = 32 * 1024
 STALL_INTERVALS = 2
 """After so many heartbeats without a finished tick the main thread counts as held up."""
@@ -27,7 +27,7 @@ ASLEEP_INTERVALS = 3
 """While the main thread sleeps, for so many heartbeats at most, the pulse beats so much less often. What holds it up
 then is excused a little later, and still before anybody has waited for an election timeout."""
 MOST_SENDERS = 64
-"""Nodes whose bytes the board tells of."""
+"""The most nodes for which the board records incoming bytes."""
 
 _PROGRESS = 0
 _INTERVAL = 1
@@ -77,7 +77,7 @@ _decode = msgspec.msgpack.Decoder(Pulse).decode
 
 
 def encode_pulse(pulse: Pulse) -> bytes:
-    """As it is sent, in a frame."""
+    """The bytes of a pulse, in a frame."""
     return _encode(pulse)
 
 
@@ -105,18 +105,18 @@ class Board:
         self._words = words
         self._senders: dict[NodeId, int] = {}
 
-    # The main thread's.
+    # Called by the main thread.
 
     def on_progress(self, now_ns: int) -> None:
-        """The main thread has finished a tick; or it sleeps, and is not expected to have before then."""
+        """Record when the main thread finished a tick or, if it sleeps, when it is expected to finish the next."""
         self._words[_PROGRESS] = now_ns
 
     def beats_every(self, interval_ms: int) -> None:
-        """How often it says something, and so how often the pulse beats."""
+        """Set the heartbeat interval, which is also the pulse's."""
         self._words[_INTERVAL] = interval_ms
 
     def believes(self, group: GroupId, term: Term, leader: NodeId) -> None:
-        """Whom it takes for the leader of a group."""
+        """Record which node the main thread takes for a group's leader."""
         if group < MOST_GROUPS:
             fits = term < _MOST_TERM and leader < 1 << _LEADER_BITS
             self._words[_BELIEFS + group] = term << _LEADER_BITS | leader if fits else 0
@@ -134,7 +134,7 @@ class Board:
             self._words[place] = sender
         self._words[place + 1] = now_ns
 
-    # The pulse's.
+    # Called by the pulse.
 
     def pause_ms(self, now_ns: int) -> int:
         """How long it waits for its next beat; 0 before the main thread has said how often that is to be."""

@@ -5,8 +5,8 @@ so many whole ticks, and two that come at once would shorten it. What a paused p
 
 In an idle node most ticks do nothing. So it sleeps until one in which something is due (`Resting.ticks_to_due`). Those
 before it are *skipped*: Raft counts them, and that is all. They are counted as soon as the node wakes, before it reads
-anything: who hears its leader in the middle of a sleep begins a promise then, and what had passed by then is no part of
-it. Heartbeats leave with the ticks that are taken, so an idle leader sends fewer.
+anything: a node that hears its leader in the middle of a sleep begins a promise then, and what had passed by then is no
+part of it. Heartbeats leave with the ticks that are taken, so an idle leader sends fewer.
 
 Invariant: after a message was read, no more ticks are counted than time has passed since, and one.
 """
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     clock: Clock
     liveness: Liveness
@@ -48,7 +48,7 @@ class RaftClock:
         self._ahead = 1
         """Which tick from then on is taken next; those before it are skipped."""
         self.next_ns = self._ticked_ns + self._tick_ns
-        """When that is, in monotonic time."""
+        """The monotonic time of the next tick that is taken."""
         self._sleeps = False
 
     @property

@@ -40,7 +40,7 @@ class Side(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     founding: Founding
     loading: bool
@@ -55,7 +55,7 @@ class Host(Protocol):
 
 
 class Cluster(Host, Protocol):
-    """What is asked of the node about the others."""
+    """What this module needs from the node about the others."""
 
     clocks: Clocks
     members: Members

@@ -5,8 +5,8 @@ began. What that is, only the leader can tell: so this node asks it, once a tick
 for a *read index*; the leader answers at once while it has a lease, or else after a round of heartbeats; and when this
 node has applied that far, it executes the reads. The leader is spared the reads themselves.
 
-Time is part of what is read, since a key is gone at its deadline for whoever reads. Whether it is is decided by the log
-(`shard`), so here as everywhere. But the leader has such a read wait for an entry, if a key is due by its clock: so its
+Time is part of what is read, since a key is gone at its deadline for whoever reads. The log decides whether it is gone
+(`shard`), so all replicas agree. But the leader has such a read wait for an entry, if a key is due by its clock: so its
 time comes with the index, and a read that asks for such a key is passed on to it.
 
 What many clients have sent alike is executed in one go (`crowd`).
@@ -55,13 +55,13 @@ PATIENCE_TICKS = 3
 
 
 class Grants(Protocol):
-    """Who knows whether this node may answer now."""
+    """Knows whether this node may answer now."""
 
     def permission(self) -> Permission | None: ...
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     clock: Clock
     clocks: Clocks
@@ -141,11 +141,11 @@ class Reads:
         self.gathered.append((session, commands, command))
 
     def _may_wait(self, commands: list[list[bytes]]) -> bool:
-        """Whether reads are a single one that may wait for its keys: no other stands beside it."""
+        """Whether the reads are a single command that may block on its keys."""
         return self._node.table.lookup_forwarded(commands[0]).blocks(commands[0])
 
     def _end(self, session: Session, reply: Any) -> None:
-        """A session's read is to wait for nothing any more, and has not begun."""
+        """End a session's blocking read early, before it has begun."""
         for reads in (self.gathered, *[found.reads for found in self._rounds.values()]):
             reads[:] = [reading for reading in reads if reading[0] is not session]
         self._node.desk.unblock(session, reply)
@@ -201,7 +201,7 @@ class Reads:
         found.index = Index(write_index)
         node = self._node
         if node.peers.linked(node.shard.raft.leader_id):
-            # Who is asked tells at once what is committed.
+            # The leader reports its commit index as soon as it is asked.
             node.peers.ask_read_index(node.shard.raft.leader_id, node.shard.group, found.number)
 
     def _execute(self, reads: list[Reading], time_ms: int | None) -> None:
@@ -250,7 +250,7 @@ class Reads:
         )
 
     def begin_again(self) -> None:
-        """Slots are other shards' now: look anew at where each read belongs that waits here."""
+        """Slots have moved: route every waiting read again."""
         waiting = [each for found in self._rounds.values() for each in found.reads] + self.gathered
         waiting += self._node.crowd.give_up()
         self._rounds.clear()
@@ -289,8 +289,8 @@ class Reads:
         self._pass_on(found.reads)
 
     def on_lost(self, peer: NodeId) -> None:
-        """A node leads no more, or a link with it is lost: it answers nothing, and what it has asked is not answered,
-        since by the same number it may ask again when it has started anew."""
+        """A node has lost leadership, or its link is lost. It will not answer, and its own questions are dropped, since
+        it may reuse their numbers after a restart."""
         for found in [each for each in self._rounds.values() if each.leader == peer and each.index is None]:
             self._drop(found)
         self._asking = {context: asked for context, asked in self._asking.items() if asked[0] != peer}
@@ -298,7 +298,7 @@ class Reads:
     # What others ask.
 
     def new_context(self) -> int:
-        """A number that no other read index was asked for by."""
+        """A context number that no other read index request has used."""
         self._next_context += 1
         return self._next_context
 
@@ -317,7 +317,8 @@ class Reads:
             node.peers.send_read_index(sender, ReadIndex(number, refused=True, group=node.shard.group))
 
     def on_read_states(self, reads: Iterable[ReadState]) -> list[ReadState]:
-        """Read indexes have come back to this node, which leads: those that others have not asked for."""
+        """Read indexes were confirmed at this leader. Answers those that other nodes asked for, and returns the
+        rest."""
         own = []
         for read in reads:
             if read.context in self._asking:
@@ -334,7 +335,7 @@ class Reads:
         self._node.peers.send_read_index(sender, answer)
 
     def on_leadership_lost(self) -> None:
-        """This node leads no more: read indexes that others have asked for will not come back."""
+        """This node no longer leads: read indexes that others have asked for will not come back."""
         for sender, number in self._asking.values():
             refusal = ReadIndex(number, refused=True, group=self._node.shard.group)
             self._node.peers.send_read_index(sender, refusal)
@@ -350,8 +351,8 @@ class Reads:
             self._leader_commit = max(self._leader_commit, commit)
 
     def on_risen(self, silent_ms: int) -> None:
-        """The shard rests no more. While it did, its leader had nothing to say of it; that one was there until
-        `silent_ms` ago."""
+        """The shard has woken. Its leader sent no heartbeats during the rest, but was known to be alive `silent_ms`
+        ago."""
         if self._last_heard_ns:
             self._last_heard_ns = self._node.clock.monotonic_ns() - silent_ms * 1_000_000
 

@@ -32,7 +32,7 @@ SLICE_NS = 4_000_000
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     clocks: Clocks
     loading: bool
@@ -61,11 +61,11 @@ class Reaper:
         assert command is not None
         self._command = command
         self._most_keys = MOST_KEYS
-        """So many keys a slice has at most, unless more have come since the last one."""
+        """The most keys in a slice, unless more have come since the last one."""
         self._slice_keys = 0
-        """So many the last one had."""
+        """How many keys the last slice had."""
         self._measured_ns = command.nanoseconds
-        """The time that all slices took that `_most_keys` was made of."""
+        """The total time of all slices when `_most_keys` was last computed."""
 
     def wants_work(self) -> bool:
         """Whether there are keys to be removed: a tick does it."""
@@ -109,8 +109,8 @@ class Reaper:
         return batch is not None and not batch.applied
 
     def reap(self, number: int) -> Batch:
-        """Have keys of a database removed that are due; the batch in which that is done. While clients are paused none
-        is, and the entry only brings the time by which they are gone."""
+        """Propose the removal of a database's expired keys, and return its batch. While clients are paused nothing is
+        removed, and the entry only advances the time."""
         node = self._node
         self._measure()
         database = node.shard.keyspace.databases[number]
@@ -128,7 +128,7 @@ class Reaper:
         return batch
 
     def _measure(self) -> None:
-        """Have the next slice be as large as the time allows that was taken since the last one was proposed."""
+        """Size the next slice by the time that reaping has taken since the last one was proposed."""
         took_ns = self._command.nanoseconds - self._measured_ns
         self._measured_ns = self._command.nanoseconds
         if took_ns > SLICE_NS:

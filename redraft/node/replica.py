@@ -1,6 +1,6 @@
 """A node's replica of a shard: what was gathered is proposed, what is committed is executed and answered.
 
-`collect` goes on as long as there is something to do before anything must be durable. Then it hands that out, and is
+`drive_raft` goes on as long as there is something to do before anything must be durable. Then it hands that out, and is
 called again once it is.
 """
 
@@ -55,7 +55,7 @@ SETTLE_NS = 1_000_000
 """How much of a tick goes into that."""
 SETTLE_KEYS = 32
 APPLY_MS = 20
-"""So long a tick goes on with what others have committed while they led; the next one follows at once."""
+"""How long a tick applies entries that other leaders have committed; the next tick follows at once."""
 
 
 class Persist(NamedTuple):
@@ -74,7 +74,7 @@ class Persist(NamedTuple):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     blocking: Blocking
     clock: Clock
@@ -121,9 +121,9 @@ class Replica:
         self.is_deaf = False
         """Whether it takes nothing from other members, since it may be about to let go of all that it has."""
         self._applied_ms = -1
-        """When the tick began that has applied entries last."""
+        """The start of the last tick that applied entries."""
         self.has_moved = False
-        """Whether the group has gone on since it was looked at who leads it."""
+        """Whether the group has advanced since the last check of who leads it."""
         self._is_behind = False
         """Whether there is more to apply, and this tick has no time for it."""
 
@@ -163,12 +163,12 @@ class Replica:
         return node.reaper.is_behind() or node.evictor.is_behind()
 
     def is_busy(self) -> bool:
-        """Whether the next tick must look at this shard, though nothing concerns it that happens until then."""
+        """Whether the next tick must visit this shard even if nothing new happens to it."""
         return self.wants_tick() or self._shard.congested or self._shard.raft.has_ready()
 
     def collect(self, *, entries_first: bool) -> Ready | None:
-        """Do all that can be done before something must be durable: that is returned, or None. `entries_first` is as
-        `Node.collect` has it."""
+        """Propose, send, apply and reply until something must be persisted. Returns that Ready, or None. For
+        `entries_first` see `Node.drive_raft`."""
         node = self._node
         shard, raft = self._shard, self._shard.raft
         if self._lets_go and not (node.flusher.uses_image() or node.reads_snapshot or raft.installs):
@@ -226,15 +226,15 @@ class Replica:
         shard = self._shard
         if everything or shard.may_propose() or shard.congested:
             if node.leadership.is_lost():
-                self.has_moved = True  # so that it is looked at who leads: what was gathered goes there
+                self.has_moved = True  # check who leads, so that the gathered writes go there
                 return
             outcomes = shard.propose(node.clocks.now_ms(), everything=everything)
             if outcomes:
                 self.deliver(outcomes)
 
     def on_leadership_lost(self) -> None:
-        """What was gathered is the next leader's. What becomes of the writes under way its log tells, if it comes in
-        time."""
+        """Leave the gathered writes to the next leader. Its log shows the outcome of the writes in flight, if it
+        arrives in time."""
         shard, term = self._shard, self._shard.raft.term
         self.deliver(shard.refuse_gathered())
         if shard.has_in_flight():

@@ -54,7 +54,7 @@ if TYPE_CHECKING:
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     admission: Admission
     config: ConfigGroup
@@ -71,7 +71,7 @@ class Host(Protocol):
 
 
 class Where(enum.Enum):
-    """What becomes of a command; the module says what each means."""
+    """Where a command is executed, or why it is not. The table in the module's docstring explains each value."""
 
     IGNORED = "ignored"
     LATER = "later"
@@ -149,7 +149,7 @@ class Resolver:
         return Resolved(Where.LEADER, command)
 
     def resolve_queue(self, session: Session, queued: Queued, permission: Permission | None) -> Resolved:
-        """As `resolve`, for all together that MULTI has queued, once EXEC is to execute it."""
+        """Like `resolve`, for a whole transaction at its EXEC."""
         if permission is not None:
             return Resolved(Where.HERE)
         needy = [(command, argv) for command, argv in queued if command.needs_leader]
@@ -181,8 +181,8 @@ class Resolver:
         return error
 
     def _may_read_own_data(self, session: Session, command: Command, argv: list[bytes]) -> bool:
-        """Whether a command is a read of which only is demanded that it shows what this node has; one that founds the
-        cluster with others may have lost what it had."""
+        """Whether a command is a read that accepts stale data. A node that is still founding the cluster serves none,
+        since it may have lost its data."""
         node = self._node
         stale = session.reads_stale or node.settings.read_consistency == "stale"
         if not stale or node.founding.under_way or not node.shard.is_held:

@@ -4,7 +4,8 @@ Theory. A shard in which nothing has happened for a while needs no heartbeats: w
 that is the same for all shards. So its leader has the group rest (`raft.member`), and Raft's ticks pass its side by at
 every member. It wakes when there is something to do there (`Node.stir`), and when the node of another member is not
 what it was: it is silent, or its link is new or gone. That costs nothing while all nodes are there, and no shard is
-left without a leader behind a cut: who does not hear the leader's node wakes as a follower that has heard nothing.
+left without a leader behind a cut: a member that does not hear the leader's node wakes as a follower that has heard
+nothing.
 
 Nodes hear of each other twice a second anyway (`door`), also where they have nothing to say.
 
@@ -50,26 +51,26 @@ SOON_MS = 10_000
 
 
 class Work(Protocol):
-    """Who knows whether another tick should follow at once."""
+    """Knows whether another tick should follow at once."""
 
     def wants_tick(self) -> bool: ...
 
 
 class Hears(Protocol):
-    """Who knows how long a shard's leader has been silent."""
+    """Knows how long a shard's leader has been silent."""
 
     def on_risen(self, silent_ms: int) -> None: ...
 
 
 class Asks(Protocol):
-    """Who passes on what this node cannot execute."""
+    """Passes on what this node cannot execute."""
 
     @property
     def is_idle(self) -> bool: ...
 
 
 class Side(Protocol):
-    """What is asked of a node's side of a shard."""
+    """What this module needs from a node's side of a shard."""
 
     idle_ticks: int
     rests: bool
@@ -94,7 +95,7 @@ class Side(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     changes: ConfigChanges
     clock: Clock
@@ -126,13 +127,14 @@ class Resting:
         self._since: dict[int, int] = {}
         """When each shard that rests began to, in ticks."""
         self._due: dict[int, Timer] = {}
-        """Wakes each of them that has a key whose time will be over."""
+        """For each resting shard with expiring keys, the timer that wakes it."""
         self._heard: dict[NodeId, int] = {}
         """The tick in which something came last from each node."""
         self._silent: set[NodeId] = set()
 
     def tick(self) -> bool:
-        """A Raft tick: see who may rest, and who is silent; whether sides of `Node.awake` rest from now on."""
+        """A Raft tick: check which shards may rest and which nodes are silent. Returns whether a side in `Node.awake`
+        has begun to rest."""
         self.skip_ticks(1)
         node, begun = self._node, 0
         if len(node.sides) == 1 or node.config.table.level < RESTING:
@@ -140,10 +142,10 @@ class Resting:
         is_full = self._is_full()
         for side in node.awake[1:]:
             raft = side.shard.raft
-            if raft.rests and side.idle_ticks == 1:  # something was asked of it since the word of it was said
+            if raft.rests and side.idle_ticks == 1:  # it got work after the rest was announced
                 raft.wake(node.monotonic_ms(), 0)
             elif (raft.rests or self._is_outside(side)) and not raft.has_ready():
-                # That word has left, and what it came with is durable.
+                # The announcement was sent, and what came with it is durable.
                 self._begin(side)
                 begun += 1
             elif (
@@ -166,7 +168,7 @@ class Resting:
         return has_time and raft.conf.is_unknown and raft.leader_id != NO_NODE and side.forwarding.is_idle
 
     def skip_ticks(self, ticks: int) -> None:
-        """So many Raft ticks have passed in which nothing was due."""
+        """Count Raft ticks that were skipped because nothing was due."""
         self._ticks += ticks
         for side in self._node.awake:
             side.idle_ticks += ticks
@@ -196,7 +198,8 @@ class Resting:
         return max(1, due)
 
     def _is_full(self) -> bool:
-        """Whether keys may soon have to go to make room. They go from all shards alike, so who has some is awake."""
+        """Whether keys may soon have to go to make room. They go from all shards alike, so a shard with keys stays
+        awake."""
         limit = self._node.settings.maxmemory
         return limit > 0 and self._node.room.used_bytes()[0] > limit - limit // RESERVE
 
@@ -231,8 +234,8 @@ class Resting:
         self._wake_with(peer, 1)
 
     def _listen(self) -> None:
-        """Wake the shards of a node that is silent, and not excused. Each member then waits for as long as chance has
-        it, as if it had heard its leader until an election's time ago."""
+        """Wake the shards of a node that is silent, and not excused. Each member then waits for a random time, as if it
+        had heard its leader until an election's time ago."""
         for peer, heard in self._heard.items():
             if self._ticks - heard <= self._patience_ticks() or peer in self._silent:
                 continue

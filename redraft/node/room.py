@@ -11,9 +11,9 @@ Where the disks of most nodes are nearly full there is no room either (`node.dis
 
 Only the node that serves decides, by its own `maxmemory`; what it has let in every replica executes.
 
-The limit is the node's. Where it has several shards, each evicts as much of what is too much as it has of all that can
-be evicted, also where only the others are written to. Less than half a key is nothing: else each write to a shard that
-has few keys would cost it one of them.
+The limit is the node's. Where it has several shards, each evicts a part of the excess in proportion to its evictable
+bytes, also where only the others are written to. Less than half a key is nothing: else each write to a shard that has
+few keys would cost it one of them.
 
 Invariant: `left_bytes` is looked at anew in each tick, after each batch that was executed, and after each change of the
 limit or of the policy.
@@ -30,19 +30,19 @@ from redraft.shard.shard import Shard
 
 ANY_BYTES = 1 << 62
 RESERVE = 16
-"""One part in so many of the memory is not taken by keys that come from another shard: clients may go on writing."""
+"""Keys from another shard must leave free the memory divided by this, so that clients can go on writing."""
 MOST_GROWTH = 16
 """A write takes at most so many times the bytes in memory that it has in the log, but for the smallest collections: a
 key and a value of a byte each are logged as 30 bytes and take 150."""
 
 
 class Seen(NamedTuple):
-    """What was seen of a shard when it was looked at last. Whoever changes it is looked at again, so that the others
-    need not look at it: with 64 shards that would take 2 ms a write."""
+    """A shard's cached memory figures. They are refreshed when the shard changes, so that other shards need not
+    recompute them: with 64 shards that would take 2 ms a write."""
 
     held_bytes: int
     evictable_bytes: int
-    """What the keys take that may go to make room."""
+    """The bytes of the keys that may be evicted."""
     keys: int
 
 
@@ -58,7 +58,7 @@ class Side(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     settings: Settings
     shard: Shard
@@ -68,7 +68,7 @@ class Host(Protocol):
     def sides(self) -> Sequence[Side]: ...
 
     def evictable_bytes(self) -> int:
-        """What the keys take that may go to make room."""
+        """The bytes of the keys that may be evicted."""
 
 
 class Room:
@@ -88,7 +88,7 @@ class Room:
         self._seen: Seen | None = None
 
     def look(self) -> None:
-        """Look how much is left."""
+        """Recompute how much room is left."""
         self._look_at_memory()
         if self.lacks_disk:
             self.left_bytes = 0
@@ -112,7 +112,7 @@ class Room:
         self.left_bytes = max(0, (left + evictable) // MOST_GROWTH - under_way)
 
     def _share(self, used: int) -> None:
-        """Divide what is too much among the shards, by what can be evicted of each."""
+        """Divide the excess among the shards, in proportion to their evictable bytes."""
         host, over = self._host, self.over_bytes
         seen = [side.room.seen() for side in host.sides]
         evictable, keys = sum([each.evictable_bytes for each in seen]), sum([each.keys for each in seen])

@@ -71,13 +71,13 @@ class Context(Protocol):
 
 
 class Elsewhere(Protocol):
-    """Whatever routes commands while this node may not serve data."""
+    """Routes commands while this node may not serve data."""
 
     def route(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> None: ...
 
 
 class Crowd(Protocol):
-    """Whoever executes reads together that many clients have sent alike."""
+    """Executes reads together that many clients have sent alike."""
 
     def take(self, session: Session, commands: list[list[bytes]], command: Command) -> None: ...
 
@@ -93,7 +93,7 @@ class Front(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     blocking: Blocking
     busy: Busy
@@ -207,7 +207,7 @@ class Router:
     def _route_run(
         self, session: Session, commands: list[list[bytes]], packed: bytes | None, permission: Permission
     ) -> bool:
-        """Take a chunk that is one command again and again, if it is: a pipeline, or a single command. Whether it was.
+        """Route a chunk that calls only one command, once or in a pipeline. Returns whether it did.
 
         A run of writes whose bytes are canonical is logged as those bytes.
         """
@@ -252,7 +252,7 @@ class Router:
         return True
 
     def _route_scripts(self, session: Session, command: Command, commands: list[list[bytes]]) -> bool:
-        """Take a run of scripts, if nobody watches keys; whether it did."""
+        """Take a run of scripts, if nobody watches keys. Returns whether it did."""
         node = self._node
         if node.watches.watchers:
             return False
@@ -284,8 +284,8 @@ class Router:
             look = node.turns.next_look(command)
 
     def _close_if_owed_too_much(self, session: Session) -> bool:
-        """Close a session whose replies of this tick alone are over client-output-buffer-limit; whether so. What a
-        client of another node is owed, that node looks at."""
+        """Close a session whose replies of this tick alone exceed client-output-buffer-limit. Returns whether it did. A
+        guest's limit is checked by its own node."""
         if session.is_guest:
             return False
         limit = self._node.settings.output_limit_normal.hard_bytes
@@ -301,7 +301,7 @@ class Router:
         return True
 
     def resume(self, session: Session) -> None:
-        """Look at the backlog again, of whichever shards that is: what it waited for has happened."""
+        """Route a session's backlog again, to whichever shards it concerns: its wait is over."""
         turns = self._node.turns
         if session.blocked is not None or session.closed or turns.rests(session):
             return
@@ -322,8 +322,8 @@ class Router:
         return self.act(session, self._node.resolver.resolve(session, argv, permission), argv, permission)
 
     def act(self, session: Session, found: Resolved, argv: list[bytes], permission: Permission | None) -> bool:
-        """Do what was found to become of a command, where no other node has a part in it; False when it must wait in
-        the backlog."""
+        """Carry out the resolver's decision for a command that involves no other node; False if it must wait in the
+        backlog."""
         node = self._node
         node.busy.caller = session.id
         where, command, error = found
@@ -366,7 +366,8 @@ class Router:
         return True
 
     def _refuse_http(self, session: Session) -> None:
-        """Cut off who speaks HTTP: most likely a browser that a web page has led here (server.c, processCommand)."""
+        """Disconnect a client that speaks HTTP: most likely a browser that a web page has led here (server.c,
+        processCommand)."""
         node = self._node
         node.often.warning(
             log, "",
@@ -420,8 +421,8 @@ class Router:
             session.reply(shard.read(session, command, [argv], session.database)[0])
 
     def batch_for_reads(self, database: int, *, due: bool) -> Batch:
-        """The batch that reads must stand in: the last one; if they ask for keys that are due, one that is still to
-        have its time, which is after their deadlines."""
+        """The batch that reads must join: the last one or, if they name expired keys, one that has no timestamp yet and
+        will get one after their deadlines."""
         shard = self._node.shard
         return self._node.reaper.reap(database) if due and not shard.batch.writes else shard.last_batch()
 
@@ -434,7 +435,8 @@ class Router:
         *,
         in_transaction: bool = False,
     ) -> Any:
-        """Run a session command's handler; its reply, an error included. `in_transaction`: it is a step of an EXEC."""
+        """Run a session command's handler. Returns its reply, an error included. `in_transaction`: it is a step of an
+        EXEC."""
         node = self._node
         context = self._context
         context.session, context.permission, context.in_transaction = session, permission, in_transaction

@@ -75,6 +75,6 @@ def _bytes_of(encoded: bytes) -> bytes:
 
 
 def _view(slot_map: SlotMap, shown: AbstractSet[int]) -> int:
-    """A number for the slots of some shards, which is another one when they are others."""
+    """A fingerprint of the slots of some shards."""
     ranges = slot_map.ranges()
     return ALL + 1 + crc32(repr([ranges[place] for place in sorted(shown)]).encode()) % (VIEWS - ALL - 1)

@@ -41,7 +41,7 @@ class Rules(Protocol):
         """The command that a script calls. Raises CommandError."""
 
     def answer(self, command: Command, argv: list[bytes]) -> Any:
-        """Execute a command of the session or the node; its reply."""
+        """Execute a command of the session or the node. Returns its reply."""
 
     def foretell(self, command: Command, argv: list[bytes]) -> int:
         """How many clients will hear what a script publishes."""
@@ -54,7 +54,7 @@ class Rules(Protocol):
 
     @property
     def refusal(self) -> str:
-        """What a command that needs room is answered then."""
+        """The error for a command that needs room when there is none."""
 
     def next_us(self, state_ms: int) -> int:
         """The time for a script, not before the state's: no two see the same."""
@@ -104,7 +104,7 @@ class Call:
         return True
 
     def set_repl(self, flags: int) -> None:
-        """All that a script writes is replicated: a replica without it would be none."""
+        """Everything that a script writes is replicated; otherwise the replicas would diverge."""
 
     def log(self, level: int, text: bytes) -> None:
         """`redis.log`."""
@@ -129,7 +129,7 @@ class WritingCall(Call):
         self._argvs = argvs
         self._has_room = scripts.surely_has_room()
         self._position = self._stepped = 0
-        """Which of them runs, and of which `busy` was told last."""
+        """The position of the running call, and of the last one that was reported to `busy`."""
         scripts.busy.begin(argvs[0], trial.has_written)
 
     def begin(self, position: int) -> None:

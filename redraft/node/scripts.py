@@ -66,7 +66,7 @@ MOST_COMPILED = 1000
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     channels: Channels
     clock: Clock
@@ -129,7 +129,8 @@ class Scripts:
         return self._interpreter.memory_bytes()
 
     def _new_interpreter(self) -> Interpreter:
-        """Each begins its random numbers elsewhere: scripts make names of them, also after a leader's loss."""
+        """A new interpreter with its own random seed: scripts use random numbers as names, also across a change of
+        leader."""
         return Interpreter(memory_limit=self._node.settings.lua_memory_limit, seed=self._node.clock.monotonic_ns())
 
     def _follow_limit(self) -> None:
@@ -139,7 +140,7 @@ class Scripts:
     # Sources.
 
     def compile(self, source: bytes) -> Script:
-        """A script, once its source was found to be one. Raises CommandError."""
+        """Compile a script's source. Raises CommandError."""
         script = self._compiled.get(source)
         if script is None:
             script = self._interpreter.compile(source)
@@ -218,12 +219,12 @@ class Scripts:
         return (ShownWritingCall if self._node.observer.monitors else WritingCall)(self, trial, flags, [argv])
 
     def write_series(self, trial: Trial, argvs: list[list[bytes]], *, by_sha: bool) -> list[Any] | None:
-        """The first of several EVALs or EVALSHAs, as far as they call one script, which was called before."""
+        """Run the leading EVALs or EVALSHAs that call the same, already known script as one series."""
         script = self._known[by_sha].get(argvs[0][1]) if trial.keyspace.library is self._known_in else None
         return None if script is None else self._series(trial, argvs, script.sha, None, script.flags or NO_FLAGS)
 
     def call_series(self, trial: Trial, argvs: list[list[bytes]]) -> list[Any] | None:
-        """The same of FCALLs."""
+        """Like `write_series`, for FCALLs."""
         library, function = self._function(trial.keyspace.library, argvs[0][1])
         return self._series(trial, argvs, library.sha, function.name, function.flags)
 
@@ -298,7 +299,7 @@ class Scripts:
         return found
 
     def load(self, trial: Trial, code: bytes, *, replaces: bool) -> str:
-        """Load a library of functions; its name. Raises CommandError."""
+        """Load a library of functions. Returns its name. Raises CommandError."""
         loaded = self._interpreter.load(code, Call(self))
         others = {each.name: each for each in self.libraries(trial.keyspace.library)}
         if others.pop(loaded.name, None) is not None and not replaces:
@@ -380,11 +381,11 @@ class Scripts:
 
     @property
     def refusal(self) -> str:
-        """What a command is answered then."""
+        """The error for a command that needs room when there is none."""
         return self._node.room.refusal
 
     def answer(self, command: Command, argv: list[bytes]) -> Any:
-        """Execute a command of the session or the node; its client is nobody's, as in Redis."""
+        """Execute a command of the session or the node; it runs for a dummy client, as in Redis."""
         client = Session(0, "", "", RequestParser(NO_LIMITS), 0)
         return self._node.router.session_reply(client, command, argv, LEADER, in_transaction=True)
 

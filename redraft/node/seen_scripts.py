@@ -1,9 +1,9 @@
 """The scripts that one node has seen, whatever shard they were called for.
 
 To a client a node is a Redis: once that has been sent a script, it is called by its SHA-1, and libraries count on that.
-But what the log says of a script (`keyspace.library`) only its own shard knows, and of one that only reads no log says
-anything. So each node keeps besides what it was sent, from the moment on at which it was sent that: the next command of
-the same pipeline may call it, for another shard.
+But a logged script (`keyspace.library`) is known only to its own shard, and a read-only script is in no log. So each
+node also keeps every source from the moment it receives it: the next command of the same pipeline may call it, for
+another shard.
 
 * Where a shard that it leads does not know a script, this node may.
 * The first call by SHA-1 that it passes on to each leader of a shard takes the source along.
@@ -31,13 +31,13 @@ BY_SHA = {b"evalsha": b"EVAL", b"evalsha_ro": b"EVAL_RO"}
 
 
 class Side(Protocol):
-    """What is asked of a node's side of a shard."""
+    """What this module needs from a node's side of a shard."""
 
     shard: Shard
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     @property
     def sides(self) -> Sequence[Side]: ...

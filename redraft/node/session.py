@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 MAY_NOT_COME = ("members", "pause", "peer")
-"""What a session is blocked by that may last, and that nobody can end early."""
+"""The reasons for blocking that may last long and cannot be ended early."""
 NO_REPLY: Any = object()
 """What a command's handler returns when it has answered already, will answer later (the session is blocked) or must
 not."""
@@ -215,7 +215,7 @@ class Session:
         self.is_guest = False
         """Whether its client is at another node (see `guests`)."""
         self.whole: Session | None = None
-        """The session of whose command it does one shard's share (see `spread`); None for all others."""
+        """The session for whose command this one executes a shard's share (see `spread`); otherwise None."""
         self.is_surplus = False
         """Whether it was let in beyond `maxclients`, since it may be another node."""
         self.wait_began_ms = 0
@@ -294,7 +294,7 @@ class Session:
         return self.blocked is not None or bool(self.backlog)
 
     def is_waiting(self) -> bool:
-        """Whether its command waits for something else than another node's answer."""
+        """Whether its command waits for something other than another node's answer."""
         return self.blocked is not None and (self.blocked.kind != "leader" or self.blocked.on_timeout is not None)
 
     def segment_for(self, batch: Batch) -> Segment:
@@ -318,8 +318,8 @@ class Session:
             self.refresh_plain()
 
     def taker_of(self, batch: Batch) -> Segment:
-        """Who gets the reply of the present command when `batch` is applied. It leads nowhere when the client wants
-        none; what the client sends next stands behind the command all the same."""
+        """The segment that gets the reply of the present command when `batch` is applied. It leads nowhere when the
+        client wants none; what the client sends next stands behind the command all the same."""
         segment = self.segment_for(batch)
         if self.reply_mode is ReplyMode.ON:
             return segment

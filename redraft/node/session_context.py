@@ -20,7 +20,7 @@ class SessionContext:
         self.node = node
         self.session: Session = None  # type: ignore[assignment]
         self.permission: Permission | None = None
-        """By which data may be read and written here; None where they may not."""
+        """The permission to read and write data here; None if there is none."""
         self.in_transaction = False
         """Whether it is a step of an EXEC, so that it must be answered now."""
 

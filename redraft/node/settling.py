@@ -43,7 +43,7 @@ Claim = tuple[()] | tuple[int, int]
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     changes: ConfigChanges
     clock: Clock
@@ -137,10 +137,10 @@ def owners(
 ) -> dict[GroupId, SlotRanges]:
     """The slots that each shard shall own, by what all of them hold at the end of their logs.
 
-    It is whoever owns a slot; of several the one whose log has heard of the latest move, since each shard takes part in
-    its moves in order. A slot without an owner goes back to whom it was taken from last, whose keys are whole, unless
-    that one has begun to delete them: then it is who has more of them. `told` is what the config table says, and
-    `count` how many keys a shard has in some slots."""
+    A slot stays with its owner. Of several owners it goes to the one whose log has heard of the latest move, since each
+    shard takes part in its moves in order. A slot without an owner goes back to the shard that lost it last, whose keys
+    are whole, unless that one has begun to delete them: then it goes to the shard that has more of them. `told` is what
+    the config table says, and `count` how many keys a shard has in some slots."""
     nobody: tuple[Claim, GroupId] = (), min(held)
     best = [nobody] * SLOT_COUNT
     for group, ownership in held.items():

@@ -29,9 +29,9 @@ SHARED = (
     "seen_scripts", "settings", "shutdown_requested", "slices", "slot_map", "started_ns", "statistics", "steady_ms",
     "table", "turns",
 )  # fmt: skip
-"""What a side has of its node from the beginning."""
+"""The attributes that a side shares with its node from the beginning."""
 SHARED_LATER = ("changes", "config", "liveness", "pace", "stopping")
-"""The same, once the config group is there."""
+"""The attributes that it shares once the config group exists."""
 
 
 class Side(Parts):
@@ -42,11 +42,11 @@ class Side(Parts):
     sides: list[Side]
     """The node's side of each of its shards, in the order of their groups: itself for the first one."""
 
-    # The node's alone.
+    # Only the node itself has these.
     visited: list[Side]
     """The sides that have work: only they are visited by ticks."""
     awake: list[Side]
-    """The sides that Raft's ticks do not pass by (`resting`)."""
+    """The sides that get Raft ticks (`resting`)."""
     switch: Switch | None
     """Takes commands to their sides; None where there is one."""
 
@@ -54,9 +54,9 @@ class Side(Parts):
     is_stirred = False
     """Whether something has stirred this side since the last tick began: it is visited in the next one at least."""
     rests = False
-    """Whether Raft's ticks pass this side by."""
+    """Whether Raft ticks skip this side."""
     idle_ticks = 0
-    """So many of them have passed since there was something to do."""
+    """Raft ticks since this side last had work."""
 
     # Ticks.
 
@@ -112,7 +112,7 @@ class Side(Parts):
             side.plain = plain
 
     def follow_slots(self) -> None:
-        """The config table is another, or which slots a shard here has: commands go by that from now on."""
+        """The config table or a local shard's slots have changed: update the routing."""
         node = self.whole
         if node.switch is None and len(node.config.table.shards) > 1:
             node.divide()
@@ -159,7 +159,7 @@ class Side(Parts):
             side.flusher.request(None if on_done is None else done)
 
     def evictable_bytes(self) -> int:
-        """What the keys take that may go to make room for others."""
+        """The bytes of the keys that may be evicted."""
         return self.evictor.evictable_bytes()
 
     def state_us(self) -> int:

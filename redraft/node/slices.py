@@ -4,11 +4,11 @@ Theory. CLIENT LIST looks at all clients, and CLUSTER SLOT-STATS at all keys. Wh
 So each is written as *steps*: a generator that yields often, and returns the reply. Most are done with their first
 slice, and answered at once. Else the session is blocked until its reply is there, and each tick does a slice.
 
-Example. 9,000 clients are listed in 200 ms. Who asks waits for that, and everybody else for 2 ms at a time.
+Example. 9,000 clients are listed in 200 ms. The caller waits for that, and everybody else for 2 ms at a time.
 
 What this leaves out: commands on data, whose reply is of one moment; and transactions, whose steps are not divided.
 
-Invariant (`check`): who waits here is blocked.
+Invariant (`check`): a session that waits here is blocked.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from redraft.shard.executor import INTERNAL_ERROR, depends_on_machine
 log = logging.getLogger("redraft.node")
 
 SLICE_NS = 2_000_000
-"""What a tick gives to all of them together."""
+"""How long a tick works on all such commands together."""
 
 Steps = Generator[None, None, Any]
 """The work of a command; it returns the reply, and may raise CommandError."""
@@ -68,8 +68,8 @@ class Slices:
         return reply
 
     def measure(self, session: Session, took_ns: int, on_end: Callable[[int], None]) -> None:
-        """A session's command was begun, and is not answered. If it is in the works here, `on_end` is told at the end
-        how long it took in all; `took_ns` it did already."""
+        """If a session's command is being worked on here, have `on_end` called with its total duration when it ends. It
+        has taken `took_ns` so far."""
         if self._waiting and self._waiting[-1].session is session:
             self._waiting[-1].took_ns, self._waiting[-1].on_end = took_ns, on_end
 

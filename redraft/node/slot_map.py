@@ -2,8 +2,8 @@
 
 Theory (design section 12). The config table says whose each slot is. A move is decided by the logs of two shards
 (`keyspace.ownership`), and the table hears of it after that. So where this node has one of the two, it goes by that: a
-slot that was sealed and is not given yet is *shut*, and commands for it wait. Shut is also what a replica here says to
-be gone, while the table says that it is its own: the table here is older, and who has the slot will be in the next one.
+slot that was sealed and is not given yet is *shut*, and commands for it wait. A slot is also shut if a local replica
+has given it away while the table still assigns it there: the table is behind, and its next version will name the owner.
 After a recovery all slots are shut until it is settled who has each (`settling`).
 
 What this leaves out: what waits while a slot is shut (`switch`), and how slots move (`moving`).
@@ -30,13 +30,13 @@ SHUT = -2
 
 
 class Side(Protocol):
-    """What is asked of a node's side of a shard."""
+    """What this module needs from a node's side of a shard."""
 
     shard: Shard
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     config: ConfigGroup
 
@@ -66,10 +66,10 @@ class SlotMap:
         self.places = [0] * SLOT_COUNT
         """The position of each slot's side, or SHUT."""
         self.owners = self.places
-        """The same, with who had it last in place of SHUT."""
+        """Like `places`, but with the last owner in place of SHUT."""
         self._ranges: list[SlotRanges] = []
         self._ranges_of = (0, 0)
-        """By which version, and of how many sides."""
+        """The map version and the number of sides for which the ranges were cached."""
         self.done: set[int] = set()
         """Moves that this node has carried out, and of which the config table says nothing yet."""
         self._epochs: dict[GroupId, int] = {}
@@ -97,12 +97,12 @@ class SlotMap:
         return self.places is not self.owners
 
     def epoch_of(self, group: GroupId) -> int:
-        """The epoch of a shard by which commands are taken to it: who leads it believes that they belong there if it
-        has no later one. 0 if this node knows of none."""
+        """The shard epoch by which commands are routed; 0 if unknown. The leader trusts the routing unless it has a
+        later epoch."""
         return self._epochs.get(group, 0)
 
     def refresh(self) -> bool:
-        """The table is another, or a shard's slots are: whether that makes a difference here."""
+        """Update the map after a change of the table or of a shard's slots. Returns whether the map has changed."""
         node = self._node
         table = node.config.table
         if not table.shards:
@@ -157,8 +157,8 @@ class SlotMap:
         return True
 
     def _refresh_without_table(self) -> bool:
-        """The table is still on its way. That of a new cluster says what the places were made with. But where slots
-        have moved, or may have, nobody can say before it is there."""
+        """Update the map while the config table has not arrived. The initial places are right for a new cluster; if
+        slots may have moved, their owners are unknown until it arrives."""
         if self.is_any_shut() or all(self._ownership_of(side.shard.group) is None for side in self._node.sides):
             return False
         self.places = [SHUT] * SLOT_COUNT

@@ -50,7 +50,7 @@ class PassesOn(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     desk: Desk
     now_ms: int
@@ -75,14 +75,14 @@ class SlowElsewhere:
         """Commands of this node's clients that the frame at hand tells of, and that SLOWLOG does not have yet."""
 
         self._sharers: dict[int, defaultdict[tuple[bytes, ...], deque[Session]]] = {}
-        """Of each bundle of which that frame tells, by its carrier: who has sent which words."""
+        """For each bundle in that frame, by its carrier: which sessions sent which command."""
 
     def thresholds_ns(self) -> list[int]:
-        """From when on commands are slow for the clients of other nodes."""
+        """The SLOWLOG thresholds of the other nodes."""
         return [slow_us * 1000 for slow_us in self._slow_from.values() if slow_us >= 0]
 
     def tell(self, peers: Sequence[NodeId]) -> None:
-        """Tell some nodes what is slow for this one's clients."""
+        """Send this node's SLOWLOG threshold to some nodes."""
         for peer in peers:
             self._node.peers.tell_slow(peer, SlowFrom(self._node.settings.slowlog_log_slower_than))
 
@@ -116,7 +116,7 @@ class SlowElsewhere:
                 node.peers.tell_slow(sender, SlowClient(word.number, *client_of(session)))
 
     def _sharer(self, word: SlowCommand) -> Session | None:
-        """Who has sent a command that was passed on in a bundle; of several who have sent the same, each in turn."""
+        """The session that sent a command in a bundle. If several sent the same command, each is returned in turn."""
         carrier = word.session
         if carrier not in self._sharers:
             sharers = self._sharers[carrier] = defaultdict(deque)

@@ -17,7 +17,7 @@ class SlowCommand(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """A command that the receiver has passed on was slow at the sender."""
 
     session: int
-    """For which the receiver has passed it on."""
+    """The session for which the receiver forwarded the command."""
     words: list[bytes]
     """As SLOWLOG shows them."""
     duration_us: int
@@ -26,7 +26,7 @@ class SlowCommand(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class SlowClient(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Who has sent the command of an entry in the receiver's SLOWLOG."""
+    """The client that sent the command of an entry in the receiver's SLOWLOG."""
 
     number: int
     address: bytes

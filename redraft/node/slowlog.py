@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 MAX_ARGUMENTS = 32
 MAX_ARGUMENT_BYTES = 128
 LEAST_BYTES = 513
-"""Of an entry: shorter ones would be small objects."""
+"""The least size of an entry: Python would allocate shorter ones as small objects."""
 LENGTH_BYTES = 4
 
 
@@ -54,7 +54,7 @@ class SlowLog:
         return [_unpacked(kept) for kept in islice(self._kept, count)]
 
     def add(self, now_ms: int, duration_us: int, words: list[bytes], session: Session | None, limit: int) -> int:
-        """Record a command, whose words are `shortened`; the number of its entry."""
+        """Record a command, whose words are `shortened`. Returns the number of its entry."""
         number = self._next_id
         self._next_id += 1
         self._kept.appendleft(_packed(SlowEntry(number, now_ms // 1000, duration_us, words, *client_of(session))))
@@ -62,7 +62,7 @@ class SlowLog:
         return number
 
     def name(self, number: int, address: bytes, name: bytes) -> None:
-        """It has turned out who has sent the command of an entry, if that is still there."""
+        """Fill in the client of an entry, if the entry is still there."""
         position = self._next_id - 1 - number
         if 0 <= position < len(self._kept):
             entry = _unpacked(self._kept[position])
@@ -79,7 +79,7 @@ class SlowLog:
 
 
 def client_of(session: Session | None) -> tuple[bytes, bytes]:
-    """The address and the name of who has sent a session's command."""
+    """The address and the name of the client behind a session."""
     if session is None:
         return b"", b""
     client = session.whole or session

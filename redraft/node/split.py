@@ -28,7 +28,7 @@ PLACEHOLDER = b"UNWATCH"
 """Sent in place of a transaction that needs no data: the leader then only says whether a watched key was changed."""
 
 AGAIN = [b"EXEC"]
-"""Has a transaction executed that is in its session's queue once more."""
+"""The command that executes a transaction which was put back into its session's queue."""
 
 Queued = list[tuple[Command, list[bytes]]]
 """What MULTI has queued."""

@@ -34,20 +34,20 @@ log = logging.getLogger("redraft.cluster")
 LOOK_TICKS = 100
 """Raft ticks between two looks."""
 BUSY_LOOKS = 6
-"""After so many in a row that have found too much load a shard is divided: a minute."""
+"""A shard is split after this many checks in a row have found too much load: a minute."""
 MOST_OF_IT = 0.8
 """A shard is not divided if one part would have more of the load than this."""
 
 
 class Side(Protocol):
-    """What is asked of a node's side of a shard."""
+    """What this module needs from a node's side of a shard."""
 
     serves: bool
     shard: Shard
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     changes: ConfigChanges
     config: ConfigGroup
@@ -60,19 +60,19 @@ class Host(Protocol):
 
 
 class Load:
-    """What was asked of a shard since it is looked at."""
+    """The load on a shard since it was first checked."""
 
     def __init__(self) -> None:
         self.commands = 0
-        """Executed when it was looked at last."""
+        """How many commands it had executed at the last check."""
         self.busy_looks = 0
-        """So many looks in a row have found too much."""
+        """How many checks in a row have found too much load."""
         self.sample: SlotFigures | None = None
-        """Counts which slots it is for, in the last of them."""
+        """The load by slot, sampled during the last of those checks."""
 
 
 class Splitting:
-    """What one node does of that."""
+    """Splits the shards that this node leads when they are too large or too busy."""
 
     def __init__(self, node: Host) -> None:
         self._node = node

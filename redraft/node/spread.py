@@ -63,7 +63,7 @@ NOT_EXECUTED = b"-CLUSTERDOWN "
 
 
 class Side(Protocol):
-    """What is asked of a node's side of a shard."""
+    """What this module needs from a node's side of a shard."""
 
     leadership: Leadership
     router: Router
@@ -72,7 +72,7 @@ class Side(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     desk: Desk
     slot_map: SlotMap
@@ -277,7 +277,7 @@ def for_all(command: Command) -> PutTogether | None:
 
 
 def is_for_all(command: Command) -> bool:
-    """Whether a command concerns all shards, be it that they can do it or not."""
+    """Whether a command concerns all shards, whether or not it can be divided among them."""
     return not command.has_keys and (bool(command.traits & {IN_ONE_SHARD, SCANS}) or for_all(command) is not None)
 
 

@@ -23,7 +23,7 @@ class Rate:
         self._count = self._steady_ms = 0
 
     def sample(self, steady_ms: int, count: int) -> None:
-        """Once a second: see what it has come to."""
+        """Sample the count; called once a second."""
         passed_ms = steady_ms - self._steady_ms
         if passed_ms > 0:
             self.a_second = max(0, count - self._count) * 1000 // passed_ms
@@ -41,7 +41,7 @@ class NodeStatistics:
     def reset(self) -> None:
         """Start counting anew."""
         self.operations, self.input, self.output = Rate(), Rate(), Rate()
-        """Of commands and of bytes."""
+        """The rates of commands, of bytes read and of bytes written."""
         self.connections_received = 0
         self.connections_rejected = 0
         self.input_bytes = 0
@@ -65,7 +65,7 @@ class NodeStatistics:
         self.tick_histogram[min(microseconds.bit_length(), TICK_BUCKETS - 1)] += 1
 
     def sample(self, steady_ms: int, operations: int) -> None:
-        """Once a second: see how fast things go, with that many commands by now."""
+        """Sample the rates, given the number of commands so far; called once a second."""
         self.operations.sample(steady_ms, operations)
         self.input.sample(steady_ms, self.input_bytes)
         self.output.sample(steady_ms, self.output_bytes)

@@ -5,8 +5,8 @@ lost, and go to its successor. Where nobody can take over, it just stops.
 
 Then it hears its own clients no more, and waits for the answers to what they have sent before, since other nodes may
 have executed that. So a client whose connection ends without an answer may send its command to another node: it was not
-executed. (Libraries do that by themselves.) Who waits for an element gets one that was taken for him, or none is. And
-who must do without an answer, since none comes in time, is told so.
+executed. (Libraries do that by themselves.) A blocked client gets any element that was popped for it. A client whose
+answer does not come in time is told that the outcome is unknown.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ ANSWER_MS = 1000
 
 
 class Owes(Protocol):
-    """Who owes answers that others must bring about."""
+    """A part that owes clients answers which depend on other nodes."""
 
     def give_up(self) -> None:
         """The node stops, and waits for them no more: say that the outcome is not known."""
 
 
 class Side(Protocol):
-    """What is asked of a node's side of a shard."""
+    """What this module needs from a node's side of a shard."""
 
     leadership: Leadership
     shard: Shard
@@ -55,7 +55,7 @@ class Side(Protocol):
 
 
 class Stopping:
-    """One node's way out, from the first call on."""
+    """The orderly shutdown of one node."""
 
     def __init__(self, desk: Desk, clock: Clock, config: RaftNode, sides: Sequence[Side]) -> None:
         self.on_last_input: Callable[[], None] = lambda: None

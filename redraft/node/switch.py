@@ -71,7 +71,7 @@ NOT_LOCAL = "ERR Script attempted to access a non local key in a cluster node"
 NOT_AT_ONCE = "ERR '{name}' concerns all shards, which cannot do it at once, nor in a transaction"
 NULLS = (encode(None, 2), encode(None, 3))
 MOST_AT_ONCE = 1000
-"""So many commands of a pipeline are divided at a time."""
+"""The most commands of a pipeline that are divided at a time."""
 HOLD_MS = 5000
 """How long a client waits for slots that are on their way to another shard."""
 LEADERS_MS = 500
@@ -84,7 +84,7 @@ BY_STATE = frozenset({EXECUTES_QUEUE, UNWATCHES, WATCHES})
 
 
 class Side(Protocol):
-    """What is asked of a node's side of a shard."""
+    """What this module needs from a node's side of a shard."""
 
     blocking: Blocking
     forwarding: Forwarding
@@ -105,7 +105,7 @@ class Side(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     config: ConfigGroup
     desk: Desk
@@ -215,8 +215,8 @@ class Switch:
         return places[: places.index(SHUT)] if SHUT in places else places
 
     def _divides(self, session: Session, commands: list[list[bytes]], places: list[int]) -> bool:
-        """Have shards execute at once what was sent at once, as far as `places` are known, if other nodes lead some of
-        these shards; whether so. What stands behind waits for its turn."""
+        """Divide a pipeline among its shards, as far as `places` are known, if other nodes lead some of them. Returns
+        whether it did. Later commands wait for their turn."""
         node, wanted = self._node, {*places}
         if len(wanted) < 2 or session.is_guest or not (session.plain and node.plain) or self._goes_by_slots(session):
             return False
@@ -238,7 +238,7 @@ class Switch:
         self._waiting.pop(session, None)
 
     def look_again(self) -> None:
-        """Slots are other shards' now: whoever waits for one, or for who has it, goes where it is."""
+        """Slots have moved: route the sessions again that wait for a slot or for its former shard."""
         self._own_part.on_slots_moved()
         waiting, self._waiting = self._waiting, {}
         for session in waiting:
@@ -255,8 +255,8 @@ class Switch:
         return any(places[key_slot(key)] != place for key in keys)
 
     def tick(self) -> None:
-        """A Raft tick: who asks for the leaders is answered once each shard has one, or when that takes long; who waits
-        too long for slots is told so."""
+        """A Raft tick: answer the clients that ask for the leaders once each shard has one or their time is up, and
+        refuse those that have waited too long for slots."""
         router, desk = self._node.sides[0].router, self._node.desk
         for session, until_ms in list(self._waiting.items()):
             asks, is_late = self._asks_for_leaders(session.backlog[0]), until_ms <= self._node.steady_ms
@@ -325,7 +325,7 @@ class Switch:
                     session.watch_dirty = True  # what it watches may be another shard's by now
                     return session.side
                 if not self._goes_by_slots(session) or all(self._is_led_here(place) for place in places):
-                    places.add(session.side)  # else the client is sent to who leads the other one
+                    places.add(session.side)  # else the client is sent to the other shard's leader
             elif WATCHES in command.traits and len(places) == 1 and SHUT not in places:
                 (session.side,) = places
                 session.map_version = self._node.slot_map.version
@@ -340,7 +340,7 @@ class Switch:
         return is_one and WATCHES not in command.traits and "|" not in command.name
 
     def _goes_by_slots(self, session: Session) -> bool:
-        """Whether a session is a client that knows whose each slot is. Other nodes pass on what theirs may ask."""
+        """Whether a session is a cluster-aware client. Guests are not: their own nodes have checked their commands."""
         return self._node.redirect.applies_to(session) and not session.is_guest
 
     def _is_led_here(self, place: int) -> bool:

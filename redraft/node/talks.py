@@ -1,4 +1,4 @@
-"""What a node says to the logs of shards, one word after the other, and what it hears from them.
+"""Sequences of internal commands (*words*) that a node puts into the logs of shards, and their answers.
 
 Theory. Some things that concern two shards (a move of slots, and what is left of one) are a conversation: a word is put
 into the log of one shard, wherever that is led, and what it was answered there decides on the next. So each is written
@@ -34,15 +34,15 @@ if TYPE_CHECKING:
 log = logging.getLogger("redraft.cluster")
 
 MOST_ASKED = 4
-"""So many words may wait for their answers while the next one is said."""
+"""The most internal commands that may be unanswered while the next one is sent."""
 
 
 class FailedError(Exception):
-    """A talk is over before its end; the logs say what has become of it."""
+    """A talk was broken off; the logs show how far it got."""
 
 
 class Side(Protocol):
-    """What is asked of a node's side of a shard."""
+    """What this module needs from a node's side of a shard."""
 
     clocks: Clocks
     forwarding: Forwarding
@@ -55,7 +55,7 @@ class Side(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     clock: Clock
     desk: Desk
@@ -66,23 +66,23 @@ class Host(Protocol):
 
 
 class Said(NamedTuple):
-    """A word for the log of a shard."""
+    """An internal command for the log of a shard."""
 
     group: GroupId
     argv: list[bytes]
     term: Term = Term(0)
     """The term in which this node must lead that shard, if nobody else may say it; else 0."""
     hears: Callable[[bytes], None] | None = None
-    """Hears the answer, where the next word may be said before that has come; raises FailedError. The steps are sent
-    nothing then."""
+    """Called with the answer, if the next command need not wait for it; may raise FailedError. The steps are then sent
+    nothing."""
 
 
 Steps = Generator[Said | None, bytes, None]
-"""Says one word after the other, and hears what each was answered. None waits for the answers of all."""
+"""A generator that yields internal commands and is sent their answers. It yields None to wait for all answers."""
 
 
 class Line:
-    """Says words to the leader of one shard, wherever that is, one after the other."""
+    """Sends internal commands to a shard's leader, one after the other."""
 
     def __init__(self, node: Host, side: Side) -> None:
         self._node, self._side = node, side
@@ -106,7 +106,7 @@ class Line:
         self._side.forwarding.step()  # at once: nothing else may wake this node before the next Raft tick
 
     def maybe_answer(self) -> bytes | None:
-        """What the last word was answered, once it was."""
+        """The answer to the last command, once it has come."""
         session = self._session
         if not session.out or session.blocked is not None or session.segments:
             return None

@@ -12,8 +12,8 @@ millisecond has five of them in an entry, not a thousand.
 The parser takes all that it is given, so it is given a piece at a time: a large one where hiredis parses it, a small
 one of inline commands, of which there may be one in every two bytes, and before AUTH.
 
-Invariant (`check`, and `Node.check`): who rests has something to go on with, and whoever has unparsed bytes rests, is
-blocked, or is owed replies that come first.
+Invariant (`check`, and `Node.check`): a resting session has something to go on with, and one that has unparsed bytes
+rests, is blocked, or is owed replies that come first.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ LOOK_NS = 500_000
 """How long reads go on between two looks at the turn."""
 FIRST_READS = 8
 MOST_READS_A_LOOK = 64
-"""How many they are: of the first look, before anybody knows how long these take, and at most."""
+"""How many reads run between two checks of the turn: at first, while their duration is unknown, and at most."""
 PIECE_BYTES = 64 * 1024
 """What is parsed in one go of a chunk that begins with an array: some thousand commands."""
 SLOW_PIECE_BYTES = 4 * 1024
-"""The same where the strict parser does it: of inline commands, and before AUTH."""
+"""How much the strict parser takes in one go: inline commands, and input before AUTH."""
 UNAUTHENTICATED_BYTES = 1024 * 1024
 """How much input of a client is held that has not authenticated."""
 ARRAY = ord("*")
@@ -71,7 +71,7 @@ class Turns:
         return len(self._resting)
 
     def begin(self) -> None:
-        """A session is looked at from now on."""
+        """Begin a session's turn."""
         self._ends_ns = self._clock.monotonic_ns() + TURN_NS
 
     def is_over(self) -> bool:
@@ -149,7 +149,7 @@ class Turns:
             self._parse(session, bytes(data[:size]))
 
     def go_on(self) -> None:
-        """Those who rest have another turn each, as far as the tick's share goes; the others are first in the next."""
+        """Give each resting session another turn while the tick has time; the others come first in the next tick."""
         if not self._resting:
             return
         ends_ns = self._clock.monotonic_ns() + ROUND_NS

@@ -1,4 +1,4 @@
-"""Commands that a leader has taken, and that stand in no log when it leads no more: its successor gets them.
+"""Commands that a leader has taken, and that stand in no log when it no longer leads: its successor gets them.
 
 They were gathered and not proposed yet, or another leader's entry has taken the place of theirs. Nobody has seen
 anything of them. So they are looked at once more, as if their client had sent them just now; and a node that has
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     desk: Desk
 
@@ -75,7 +75,7 @@ def _waits_only_for(segments: set[Segment], session: Session) -> bool:
 
 
 def _look_again(node: Host, session: Session, pieces: list[_Piece]) -> bool:
-    """Have what a session has sent looked at once more, if that can be; whether so."""
+    """Route a session's commands again, if that is possible. Returns whether it was."""
     for command, _, is_answered in pieces:
         if not is_answered or (isinstance(command, Command) and command.internal):
             return False

@@ -39,14 +39,14 @@ class Wanted(NamedTuple):
 
 
 class Waits:
-    """The sessions of one node, which leads, that wait for other nodes' disks."""
+    """The sessions that wait at this leader until other nodes have their writes on disk."""
 
     def __init__(self, desk: Desk, clock: Clock, raft: RaftNode) -> None:
         self._desk = desk
         self._clock = clock
         self._raft = raft
         self.waiting: dict[Session, Wanted] = {}
-        """Those that wait, and for what."""
+        """What each waiting session waits for."""
 
     def wait(self, session: Session, wanted: Wanted, timeout_ms: int) -> Reply:
         """Answer a session once so many nodes have what it wants, or the time is over (0: never)."""
@@ -61,7 +61,7 @@ class Waits:
         return NO_REPLY
 
     def durable(self, index: int) -> Durable:
-        """Who has an entry on disk. Raises CommandError where this node does not lead."""
+        """How many nodes have an entry on disk. Raises CommandError if this node does not lead."""
         raft = self._raft
         if raft.leader is None:
             raise CommandError("CLUSTERDOWN this node does not lead")
@@ -89,7 +89,7 @@ class Waits:
                 self._answer(session)
 
     def on_leadership_lost(self) -> None:
-        """This node leads no more, and does not know any more which nodes have what."""
+        """This node no longer leads, and does not know any more which nodes have what."""
         for session in list(self.waiting):
             self._refuse(session, errors.UNBLOCKED_BY_CHANGE)
 

@@ -145,7 +145,7 @@ class Watches:
                 continue
             for step, words, number in steps:
                 if step.kind is not Kind.DATA_WRITE or step.tried:
-                    continue  # of scripts `on_tried` hears
+                    continue  # `on_tried` handles scripts
                 aims = _aims(step, words, number)
                 if aims is None or place in self._reached(aims):
                     return True
@@ -187,7 +187,7 @@ class Watches:
         return False
 
     def until_ms(self, session: Session, now_ms: int) -> int:
-        """When the first of the session's keys is over that are there now; NEVER_MS where none will be."""
+        """The earliest deadline of the session's watched keys that exist now; NEVER_MS if none expires."""
         found = NEVER_MS
         for database, key in session.watched:
             db = self._keyspace.databases[database]

@@ -36,7 +36,7 @@ _SEVERAL = Batch()
 
 
 class Side(Protocol):
-    """What is asked of a node's side of a shard."""
+    """What this module needs from a node's side of a shard."""
 
     is_visited: bool
     leadership: Leadership
@@ -50,7 +50,7 @@ class Side(Protocol):
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     plain: bool
     table: CommandTable
@@ -66,7 +66,7 @@ class Woven(Segment):
     __slots__ = ("_places", "_shares")
 
     def __init__(self, session: Session, places: list[int]) -> None:
-        """`places`: of the shard that executes each command."""
+        """`places` has the position of each command's shard."""
         super().__init__(session, _SEVERAL)
         self._places = places
         self._shares: dict[int, Segment] = {}
@@ -100,14 +100,14 @@ def weave(places: list[int], replies: dict[int, list[bytes]]) -> list[bytes]:
 
 
 class Weaving:
-    """Such runs at one node."""
+    """Divides runs among the shards that this node leads."""
 
     def __init__(self, node: Host) -> None:
         self._node = node
 
     def take(self, session: Session, commands: list[list[bytes]], places: list[int]) -> bool:
-        """Have shards, whose places are given for each command, execute what a session has sent, if that is a run and
-        all of them are led here; whether so."""
+        """Have the shards in `places` execute a session's commands, if these are a run and this node leads all those
+        shards. Returns whether it did."""
         node = self._node
         if not (session.plain and node.plain) or session.is_guest:
             return False

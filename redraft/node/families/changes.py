@@ -1,4 +1,5 @@
-"""What stands in the logs, for who follows it: REDRAFT CHANGES, and what backups are made of (REDRAFT ENTRIES, IMAGE).
+"""The logs' contents, for clients that follow them: REDRAFT CHANGES, and what backups are made of (REDRAFT ENTRIES,
+IMAGE).
 
 Entries are told once they are committed, in their order, each with its index. So whoever goes on behind the last index
 that it has seen gets every change exactly once, whatever crashes meanwhile, and at whichever node it asks.
@@ -25,10 +26,10 @@ from redraft.shard import entry as entries
 
 _FLAGS = "noscript no_multi admin"
 MOST_BYTES = 1 << 20
-"""About so much is read from a log for one answer."""
+"""Roughly how much of a log is read for one answer."""
 DEFAULT_COUNT = 1000
 LOOK_NS = 20_000_000
-"""How soon who waits hears of a change."""
+"""How often the log is polled for a client that waits for a change."""
 MOST_PIECE_BYTES = 4 << 20
 
 
@@ -90,7 +91,7 @@ def changes(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def _look_later(node: Side, session: Session, blocked: Blocked, raft: RaftNode, first: Index, count: int) -> None:
-    """See again and again whether there is a change."""
+    """Poll the log until there is a change."""
 
     def look() -> None:
         if session.blocked is not blocked or session.closed:

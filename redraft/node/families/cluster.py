@@ -223,7 +223,7 @@ def leave(context: SessionContext, argv: list[bytes]) -> Any:
     "equal on all replicas as of one entry",
 )  # fmt: skip
 def digest(context: SessionContext, argv: list[bytes]) -> Any:
-    """Of the image, which is brought up to date first: what a restart would read."""
+    """The digest of the image, which is flushed first: what a restart would read."""
     node, session = context.node, context.session
     if len(argv) > 2:
         shards = len(node.sides)

@@ -42,7 +42,7 @@ _OTHERWISE = {
     "SET-CONFIG-EPOCH": _BY_TABLE,
     "SETSLOT": _BY_SHARDS,
 }
-"""What is said to those who would change a cluster as Redis's is changed."""
+"""The hints for clients that try to change the cluster with Redis Cluster's commands."""
 
 _anyone = partial(command, flags="stale", group="cluster")
 

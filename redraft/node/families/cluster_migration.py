@@ -1,7 +1,7 @@
 """CLUSTER MIGRATION: slots are moved as Redis 8.4 has it (Redis: cluster_asm.c), by REDRAFT's moves (node/moving.py).
 
-Who is asked leads the shard that gets the slots: the first one, if there are several. Any node tells of all tasks, and
-cancels them. A task's id is made of the cluster's id and the move's number, so every node tells the same.
+The node that is asked leads the shard that gets the slots: the first one, if there are several. Any node tells of all
+tasks, and cancels them. A task's id is made of the cluster's id and the move's number, so every node tells the same.
 
 What this leaves out: a task ends by itself, whatever fails, so none is ever `failed`.
 """

@@ -26,7 +26,7 @@ _LAST_SLOT = SLOT_COUNT - 1
 _BAD_LIMIT = "ERR Limit has to lie in between 1 and 16384 (maximum number of slots)."
 
 _METRICS = (b"key-count", b"cpu-usec", b"network-bytes-in", b"network-bytes-out")
-"""Of a slot; all but the first only where `cluster-slot-stats-enabled` is yes."""
+"""The metrics of a slot; all but the first need `cluster-slot-stats-enabled yes`."""
 
 _anyone = partial(command, flags="stale", group="cluster")
 

@@ -50,7 +50,7 @@ def echo(context: SessionContext, argv: list[bytes]) -> Any:
     summary="Make a numbered database the connection's own", syntax="index", traits="selects",
 )  # fmt: skip
 def select(context: SessionContext, argv: list[bytes]) -> Any:
-    # That a guest's exists was looked at where its client is; if it does not here, its commands say so.
+    # A guest's own node has checked that the database exists; if it does not here, its commands say so.
     count = parse.INT_MAX if context.session.is_guest else context.node.databases()
     context.session.database = parse.database_number(argv[1], count)
     return OK
@@ -100,8 +100,8 @@ def _authenticate(context: SessionContext, argv: list[bytes], user: bytes, passw
 
 
 def _passwords_of_hello(argv: list[bytes]) -> Iterator[int]:
-    """What stands behind every AUTH. One of them may be a client's name: rather too much is hidden than a password
-    shown."""
+    """The arguments after every AUTH. An AUTH may be a client's name, but hiding too much is better than showing a
+    password."""
     for position in range(2, len(argv)):
         if argv[position].lower() == b"auth":
             yield from (position + 1, position + 2)

@@ -1,4 +1,4 @@
-"""SYNC, PSYNC, REPLCONF and REDRAFT EXPORT: who asks is sent a copy in Redis's own form (Redis: replication.c).
+"""SYNC, PSYNC, REPLCONF and REDRAFT EXPORT: the client is sent a copy in Redis's own form (Redis: replication.c).
 
 `redis-cli --rdb` says SYNC, other tools PSYNC, and they hang up when they have the copy. No changes follow. So a Redis
 that wants to be a replica is refused: it would take an old copy for the present. It is known by `REPLCONF capa psync2`,

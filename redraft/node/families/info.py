@@ -92,7 +92,7 @@ def _of_scripts(node: Side) -> dict[str, object]:
 
 
 def _none(names: str) -> Lines:
-    """Of these there is nothing here."""
+    """Fields for things that redraft does not have."""
     return dict.fromkeys(names.split(), 0)
 
 
@@ -149,7 +149,7 @@ def _clients(node: Side) -> Lines:
 
 
 def _sessions(node: Side) -> list[Session]:
-    """Those of clients, not of other nodes."""
+    """The sessions of clients, without those of other nodes."""
     return [session for session in node.desk.clients.values() if session.link is None]
 
 

@@ -24,8 +24,8 @@ _sub = partial(command, flags="loading stale", group="server", acl="connection")
 
 
 def _all(context: SessionContext) -> Iterator[Command]:
-    """Of REDRAFT only what names keys (ONCE): clients for Redis Cluster look here whether there are any. The rest is
-    for people, and for nodes."""
+    """Of REDRAFT's sub-commands, only those with keys (ONCE) are listed: clients for Redis Cluster look here whether
+    there are any. The rest is for people, and for nodes."""
     for declared in context.node.table:
         if declared.name == "redraft":
             named = {word: sub for word, sub in declared.subcommands.items() if sub.has_keys and not sub.internal}

@@ -68,7 +68,7 @@ def cancel(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("request_policy:all_shards", "nondeterministic_output"), traits="for_leader",
 )  # fmt: skip
 def moves(context: SessionContext, argv: list[bytes]) -> Any:
-    """Each shard's leader tells of those that begin there, since it knows how far they are."""
+    """Each shard's leader reports the moves out of its shard, since it knows their progress."""
     node = context.node
     table, here = node.config.table, node.shard.group
     found = [_ended(each) for each in table.ended if each.move.source == here]
@@ -115,7 +115,7 @@ def _under_way(number: int, each: SlotMove, progress: Progress | None, now_ns: i
     traits="for_leader",
 )  # fmt: skip
 def slot_keys(context: SessionContext, argv: list[bytes]) -> Any:
-    """Each shard's leader tells of its own, in all databases; slots that have none are left out."""
+    """Each shard's leader counts its keys by slot, over all databases; empty slots are left out."""
     node = context.node
     first, last = (parse.integer_in(each, 0, SLOT_COUNT - 1, _NOT_SLOTS) for each in argv[2:])
     owners, found = node.slot_map.owners, Counter[int]()

@@ -67,7 +67,7 @@ def evalsha_ro(context: Context, argv: list[bytes]) -> Any:
 
 
 def scripts_of(trial: Trial) -> Scripts:
-    """Who runs the scripts of a trial."""
+    """The runner of a trial's scripts."""
     assert isinstance(trial.surroundings, Scripts)
     return trial.surroundings
 
@@ -134,6 +134,6 @@ def kill_script(context: SessionContext, *, is_function: bool) -> None:
 
 
 def check_flush_mode(argv: list[bytes], refusal: str) -> None:
-    """A flush may be told how to be done; anything else is `refusal`."""
+    """Accept ASYNC or SYNC as the mode of a flush; raise `refusal` for anything else."""
     if len(argv) > 2 and (len(argv) > 3 or argv[2].lower() not in (b"sync", b"async")):
         raise CommandError(refusal)
