@@ -12,20 +12,20 @@ from redraft.http.gate import Gate
 from redraft.http.health import Health
 from redraft.http.keys import Keys
 from redraft.http.members import Members
-from redraft.http.node import Node
 from redraft.http.openapi import openapi
 from redraft.http.pages import KINDS, Pages, static
 from redraft.http.problems import HANDLERS
+from redraft.http.view import NodeView
 
 
-def new_application(node: Node) -> ASGIApp:
+def new_application(node: NodeView) -> ASGIApp:
     """The ASGI application of a node."""
     inner = Starlette(routes=routes(node), exception_handlers=HANDLERS)
     inner.router.redirect_slashes = False
     return WholeRequests(Gate(inner, node))
 
 
-def routes(node: Node) -> list[BaseRoute]:
+def routes(node: NodeView) -> list[BaseRoute]:
     """All paths, each once: Starlette's `Allow` has the methods of one route."""
     health, keys, members = Health(node), Keys(node), Members(node)
     pages = Pages(node)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from starlette.requests import Request
 from starlette.responses import Response
 
-from redraft.http.node import Node
+from redraft.http.view import NodeView
 from redraft.metric import COUNTER, Family, Histogram
 
 TEXT = "text/plain; version=0.0.4; charset=utf-8"
@@ -22,7 +22,7 @@ _ESCAPES = str.maketrans({"\\": r"\\", "\n": r"\n", '"': r"\""})
 class Metrics:
     """The metrics of one node."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeView) -> None:
         self._node = node
 
     async def metrics(self, request: Request) -> Response:

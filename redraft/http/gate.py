@@ -19,8 +19,8 @@ from urllib.parse import urlsplit
 from starlette.datastructures import Headers
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from redraft.http.node import Node
 from redraft.http.problems import Problem
+from redraft.http.view import NodeView
 
 OPEN = ("/livez", "/readyz")
 """Paths that need no password."""
@@ -32,7 +32,7 @@ CHALLENGE = {"www-authenticate": 'Basic realm="redraft", charset="UTF-8"'}
 class Gate:
     """Stands before the application."""
 
-    def __init__(self, inner: ASGIApp, node: Node) -> None:
+    def __init__(self, inner: ASGIApp, node: NodeView) -> None:
         self._inner = inner
         self._node = node
 

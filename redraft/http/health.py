@@ -8,8 +8,8 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 
 from redraft import __version__
-from redraft.http.node import Node, as_text, ask
 from redraft.http.problems import Problem, checked
+from redraft.http.view import NodeView, as_text, ask
 from redraft.resp.client import ErrorReply
 
 _TELLING = (b"STATUS", b"VIEW", b"SHARDS")
@@ -19,7 +19,7 @@ _TELLING = (b"STATUS", b"VIEW", b"SHARDS")
 class Health:
     """The answers of one node."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeView) -> None:
         self._node = node
 
     async def livez(self, request: Request) -> Response:

@@ -23,8 +23,8 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from redraft.http.bodies import read_body
-from redraft.http.node import Node, Words, ask
 from redraft.http.problems import Problem, checked
+from redraft.http.view import NodeView, Words, ask
 from redraft.keyspace.key_places import PLACES, place_of
 from redraft.resp.client import ErrorReply
 
@@ -81,7 +81,7 @@ _decode_writes = msgspec.json.Decoder(list[Write]).decode
 class Keys:
     """The keys of one node."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeView) -> None:
         self._node = node
 
     async def one(self, request: Request) -> Response:

@@ -13,8 +13,8 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from redraft.http.bodies import read_body
-from redraft.http.node import Node, as_text, ask
 from redraft.http.problems import Problem, checked
+from redraft.http.view import NodeView, as_text, ask
 from redraft.resp.client import ErrorReply
 
 MOST_ADDRESS_BYTES = 4096
@@ -32,7 +32,7 @@ _decode = msgspec.json.Decoder(Newcomer).decode
 class Members:
     """The cluster, as one node is asked for it."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeView) -> None:
         self._node = node
 
     async def all(self, request: Request) -> Response:

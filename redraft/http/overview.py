@@ -8,8 +8,8 @@ from datetime import UTC, datetime
 from typing import Any
 
 from redraft.http.markup import Html, element, joined, table
-from redraft.http.node import Node, as_text
 from redraft.http.plots import plot, shown
+from redraft.http.view import NodeView, as_text
 from redraft.resp.client import ErrorReply
 
 Row = dict[str, Any]
@@ -24,7 +24,7 @@ _ERRORS = (b"INFO", b"errorstats")
 _FROM_LEADERS = ((b"REDRAFT", b"MEMBERS"), (b"REDRAFT", b"MOVES"))
 
 
-async def overview(node: Node) -> dict[str, Html]:
+async def overview(node: NodeView) -> dict[str, Html]:
     """All parts, by id, in their order."""
     clients = [b"%d" % each for each in node.recent_clients(CLIENTS_SHOWN)]
     listed = (b"CLIENT", b"LIST", b"ID", *(clients or [b"0"]))

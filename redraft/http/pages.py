@@ -17,10 +17,10 @@ from starlette.responses import Response, StreamingResponse
 from redraft.http.bodies import read_body
 from redraft.http.keys import Keys, number_of, raw_query
 from redraft.http.markup import Html, element, joined, page, table
-from redraft.http.node import Node, as_text, ask
 from redraft.http.overview import overview
 from redraft.http.problems import Problem, checked
 from redraft.http.replies import shown, words_of
+from redraft.http.view import NodeView, as_text, ask
 from redraft.keyspace.key_places import PLACES
 from redraft.resp.client import ErrorReply
 
@@ -72,7 +72,7 @@ ACTIONS = {
 class Pages:
     """The pages of one node."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NodeView) -> None:
         self._node = node
         self._keys = Keys(node)
 

@@ -13,7 +13,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
 
-from redraft.http.node import UnavailableError
+from redraft.http.view import UnavailableError
 from redraft.resp.client import ErrorReply
 
 RETRY_SECONDS = 1

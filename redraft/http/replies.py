@@ -6,7 +6,7 @@ import re
 import shlex
 from typing import Any
 
-from redraft.http.node import Words
+from redraft.http.view import Words
 from redraft.resp.client import ErrorReply
 
 _ESCAPE = re.compile(rb"\\x([0-9a-fA-F]{2})")

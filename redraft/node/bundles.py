@@ -32,7 +32,7 @@ MOST_SHARE_BYTES = 4 << 10
 """A client that sends more at once has a request of its own."""
 MOST_BYTES = 256 << 10
 """A bundle takes no more writes than this."""
-WAITS = Blocked("leader")
+IN_BUNDLE = Blocked("leader")
 
 
 class Host(Protocol):
@@ -58,7 +58,7 @@ class Bundles:
 
     def take(self, session: Session, command: Command, commands: list[list[bytes]], packed: bytes) -> None:
         """Have the leader execute a run of writes; their session does nothing else until they are answered."""
-        session.blocked = WAITS
+        session.blocked = IN_BUNDLE
         key = (command, session.database, session.protocol)
         if key in self.gathered:
             self.gathered[key].append((session, commands, packed))
@@ -95,7 +95,7 @@ class Bundles:
 
     def _new_carrier(self) -> Session:
         carrier = Session(self._node.desk.new_id(), "", "", RequestParser(Limits()), self._node.steady_ms)
-        carrier.blocked = WAITS
+        carrier.blocked = IN_BUNDLE
         return carrier
 
     def part(self, request: ForwardedRequest) -> None:
@@ -137,5 +137,5 @@ class Bundles:
         """Assert the invariants."""
         sessions = [session for shares in self.gathered.values() for session, _, _ in shares]
         assert len(sessions) == len(set(sessions))
-        assert all(session.blocked is WAITS or session.closed for session in sessions)
+        assert all(session.blocked is IN_BUNDLE or session.closed for session in sessions)
         assert len(self._free) == len(set(self._free))

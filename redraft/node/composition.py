@@ -33,6 +33,7 @@ from redraft.node.crowd import Crowd
 from redraft.node.desk import Desk
 from redraft.node.disk_watch import DiskWatch
 from redraft.node.door import Door
+from redraft.node.durability_waits import DurabilityWaits
 from redraft.node.evictor import Evictor
 from redraft.node.exec import Exec
 from redraft.node.flusher import Flusher, ShardStorage
@@ -73,7 +74,6 @@ from redraft.node.splitting import Splitting
 from redraft.node.stopping import Stopping
 from redraft.node.switch import Switch
 from redraft.node.turns import Turns
-from redraft.node.waits import Waits
 from redraft.node.watches import Watches
 from redraft.raft.config import RaftConfig
 from redraft.raft.log import LogStorage
@@ -293,13 +293,13 @@ def _add_shard(node: Side, shard: Shard, storage: ShardStorage) -> None:
     node.watches = Watches(shard.keyspace, node.table)
     node.blocking = Blocking(node)
     node.flusher = Flusher(node, shard, storage)
-    node.waits = Waits(node.desk, node.clock, shard.raft)
+    node.durability_waits = DurabilityWaits(node.desk, node.clock, shard.raft)
     node.desk.on_close.insert(0, node.forwarding.forget_guest)
     shard.executor.on_slow = node.observer.on_slow
     node.scripts = Scripts(node, node.busy)
     node.scripts.follow(shard)
     leadership = node.leadership
-    owing = node.replica, node.blocking, node.forwarding, node.watches, node.reads, node.waits, node.guests
+    owing = node.replica, node.blocking, node.forwarding, node.watches, node.reads, node.durability_waits, node.guests
     leadership.on_lost = [part.on_leadership_lost for part in (*owing, node.evictor)]
     leadership.on_lost_by = [node.forwarding.on_leader_lost, node.reads.on_lost]
     leadership.on_won = [node.clocks.lead, node.blocking.clear]
@@ -373,7 +373,7 @@ def begin_to_serve(node: Node, persist: Callable[[list[Persist]], None]) -> None
     """Replay what the logs hold, and take commands. `persist` makes durable what it is given."""
 
     def settle() -> None:
-        while persists := node.collect():
+        while persists := node.drive_raft():
             persist(persists)
             node.on_persisted(persists)
 

@@ -71,14 +71,14 @@ class ConfigChanges:
         elif leader not in (NO_NODE, sender) and sender == proposal.origin:
             self._peers.send_proposal(leader, proposal)
 
-    def collect(self) -> Ready | None:
+    def drive_raft(self) -> Ready | None:
         """Drive the config group until something must be persisted. Returns that Ready, or None."""
         config, raft = self._config, self._config.raft
         while raft.has_ready():
             ready = raft.ready()
             self._peers.send_raft(config.group, ready.urgent)
             for decided in config.apply_committed(ready):
-                self._decided(decided)
+                self._on_decided(decided)
                 self._on_change()
             if ready.must_sync:
                 return ready
@@ -86,7 +86,7 @@ class ConfigChanges:
             raft.advance(ready)
         return None
 
-    def _decided(self, decided: Decided) -> None:
+    def _on_decided(self, decided: Decided) -> None:
         """A proposal was applied here."""
         asked = self._asked.pop(decided.proposal.number, None)
         if asked is not None:

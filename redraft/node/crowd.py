@@ -27,7 +27,7 @@ Reading = tuple[Session, list[list[bytes]], Command | None]
 """What a session has sent; and the command that all of it calls, where that is known."""
 Kind = tuple[Command, int, int]
 """What is executed in one go: a command, the database and the protocol."""
-WAITS = Blocked("leader")
+IN_CROWD = Blocked("leader")
 
 
 class Alone(Protocol):
@@ -56,33 +56,33 @@ class Crowd:
 
     def __init__(self, node: Host) -> None:
         self._node = node
-        self.waiting: dict[Kind, list[Reading]] = {}
+        self.gathered: dict[Kind, list[Reading]] = {}
         """The reads that this node executes as the leader before the tick ends."""
 
     def take(self, session: Session, commands: list[list[bytes]], command: Command) -> None:
         """This node serves: execute reads before the tick is over, with those of others."""
-        session.blocked = WAITS
+        session.blocked = IN_CROWD
         kind = (command, session.database, session.protocol)
-        if kind in self.waiting:
-            self.waiting[kind].append((session, commands, command))
+        if kind in self.gathered:
+            self.gathered[kind].append((session, commands, command))
         else:
             self._node.visit()
-            self.waiting[kind] = [(session, commands, command)]
+            self.gathered[kind] = [(session, commands, command)]
 
     def execute(self) -> None:
         """Execute what was taken."""
         node = self._node
-        waiting, self.waiting = self.waiting, {}
+        gathered, self.gathered = self.gathered, {}
         node.desk.is_crowded = False
         permission = node.leadership.permission()
         together = permission is not None and node.plain
-        for kind, alike in waiting.items():
+        for kind, alike in gathered.items():
             node.reads.execute_alone(self._execute_kind(kind, alike) if together else alike, permission)
 
     def give_up(self) -> list[Reading]:
         """Remove and return the gathered reads, since their slots may have left this shard."""
-        waiting, self.waiting = self.waiting, {}
-        return [each for alike in waiting.values() for each in alike]
+        gathered, self.gathered = self.gathered, {}
+        return [each for alike in gathered.values() for each in alike]
 
     def execute_alike(self, reads: Iterable[Reading]) -> list[Reading]:
         """Execute reads, each kind in one go. Returns those that must be executed separately."""
@@ -122,6 +122,6 @@ class Crowd:
 
     def check(self) -> None:
         """Assert the invariant."""
-        sessions = [session for alike in self.waiting.values() for session, _, _ in alike]
+        sessions = [session for alike in self.gathered.values() for session, _, _ in alike]
         assert len(sessions) == len(set(sessions))
-        assert all(session.blocked is WAITS or session.closed for session in sessions)
+        assert all(session.blocked is IN_CROWD or session.closed for session in sessions)

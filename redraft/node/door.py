@@ -86,7 +86,7 @@ class Host(Protocol):
     def incoming(self) -> Receiver: ...
 
 
-class _Waiting(NamedTuple):
+class _Contender(NamedTuple):
     """A process that has come while another one has the link of the same node."""
 
     session: Session
@@ -111,7 +111,7 @@ class Door:
         """What this node tells others about itself when they meet."""
         self.now = 0
         """The number of the present Raft tick."""
-        self._waiting: dict[_Waiting, None] = {}
+        self._contenders: dict[_Contender, None] = {}
         self._said: dict[NodeId, _Said] = {}
         """What each node with a link to here has said, by its id."""
         self._first_beat = int(node.run_id[:10], 16) + 1
@@ -155,12 +155,12 @@ class Door:
             return OK
         if purpose != b"FRAMES":
             raise CommandError(f"{REFUSED}it wants to send something unknown")
-        waiting = _Waiting(session, IncomingLink(node, peer, life, hello.at, hello.at_ns), address)
+        contender = _Contender(session, IncomingLink(node, peer, life, hello.at, hello.at_ns), address)
         if self._rival(peer, life) is not None or self._elsewhere(peer, life):
-            self._waiting[waiting] = None
-            node.desk.block(session, Blocked("peer", on_cancel=lambda: self._forget(waiting)))
+            self._contenders[contender] = None
+            node.desk.block(session, Blocked("peer", on_cancel=lambda: self._forget(contender)))
             return NO_REPLY
-        self._let_in(waiting)
+        self._let_in(contender)
         return OK
 
     def another_is_here(self, peer: NodeId, life: str) -> str:
@@ -202,15 +202,15 @@ class Door:
         """Whether another process of the same node is to stay, and this one is not."""
         return any(self._rank(peer, other) > self._rank(peer, life) for other in others)
 
-    def _let_in(self, waiting: _Waiting) -> None:
-        self._node.members.heard[waiting.link.peer] = waiting.address
-        self._node.founding.on_let_in(waiting.link.peer)
-        waiting.link.silent_from = self.now
-        self._node.incoming.accept(waiting.session, waiting.link)
+    def _let_in(self, contender: _Contender) -> None:
+        self._node.members.announced_addresses[contender.link.peer] = contender.address
+        self._node.founding.on_let_in(contender.link.peer)
+        contender.link.silent_from = self.now
+        self._node.incoming.accept(contender.session, contender.link)
         self._beat()
 
-    def _forget(self, waiting: _Waiting) -> None:
-        self._waiting.pop(waiting, None)
+    def _forget(self, contender: _Contender) -> None:
+        self._contenders.pop(contender, None)
 
     def _outcast(self, session: Session, reason: str) -> CommandError:
         self._node.often.warning(log, session.host, "the node at %s is refused: %s", session.address, reason)
@@ -248,7 +248,7 @@ class Door:
     def ticks_to_due(self) -> int:
         """Which Raft tick from now on is the next that must be taken: the one after the next beat is due, since it will
         mostly have left by then with something else; unless somebody waits."""
-        return 1 if self._waiting else max(1, self._beat_due + 1 - self.now)
+        return 1 if self._contenders else max(1, self._beat_due + 1 - self.now)
 
     def tick(self) -> None:
         """A Raft tick."""
@@ -304,7 +304,7 @@ class Door:
             # Of itself it cannot know.
             lives = {peer: life for peer, life in frame.lives.items() if peer != sender}
             self._said[sender] = _Said(lives, link.alive_at)
-        if self._waiting:
+        if self._contenders:
             self.step()
 
     def on_lost(self, peer: NodeId) -> None:
@@ -320,27 +320,27 @@ class Door:
 
     def step(self) -> None:
         """Let in or refuse those that wait, if what was heard or the time that has passed decides it."""
-        for waiting in list(self._waiting):
-            if waiting not in self._waiting:
+        for contender in list(self._contenders):
+            if contender not in self._contenders:
                 continue  # what was done for another has let it in
-            peer, link = waiting.link.peer, waiting.link
+            peer, link = contender.link.peer, contender.link
             rival = self._rival(peer, link.life)
             if rival is None and not self._elsewhere(peer, link.life):
-                self._open(waiting)
+                self._open(contender)
                 continue
             lives = [said.lives[peer] for said in self._proven(peer, link.life, link.since)]
             if rival is not None and rival.alive_at - link.since >= self._ticks(HEARD_MS):
                 lives.append(rival.life)
             if self._is_outranked(peer, link.life, lives):
-                self._forget(waiting)
-                self._node.desk.unblock(waiting.session, self._twice(waiting.session, peer))
+                self._forget(contender)
+                self._node.desk.unblock(contender.session, self._twice(contender.session, peer))
             elif lives:
-                self._open(waiting)
+                self._open(contender)
 
-    def _open(self, waiting: _Waiting) -> None:
-        self._forget(waiting)
-        self._let_in(waiting)
-        self._node.desk.unblock(waiting.session, OK)
+    def _open(self, contender: _Contender) -> None:
+        self._forget(contender)
+        self._let_in(contender)
+        self._node.desk.unblock(contender.session, OK)
 
     def _twice(self, session: Session, peer: NodeId) -> CommandError:
         return self._outcast(

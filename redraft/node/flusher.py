@@ -132,8 +132,8 @@ class Flusher:
         self.writer: ImageWriter | None = None
         self._point: FlushPoint | None = None
         self._wanted = False
-        self._waiting: list[Callable[[], None]] = []
-        self._waiting_for_next: list[Callable[[], None]] = []
+        self._after_flush: list[Callable[[], None]] = []
+        self._after_next_flush: list[Callable[[], None]] = []
         self.needed_behind: dict[NodeId, Index] = {}
         """Nodes that are being sent a snapshot of an index, and will need the log after it."""
         self.last_flush_ms = node.now_ms
@@ -153,7 +153,7 @@ class Flusher:
     def request(self, on_done: Callable[[], None] | None = None) -> None:
         """Flush all that is applied by now; `on_done` is called when it is durable."""
         if on_done is not None:
-            (self._waiting if self.phase is Phase.IDLE else self._waiting_for_next).append(on_done)
+            (self._after_flush if self.phase is Phase.IDLE else self._after_next_flush).append(on_done)
         self._wanted = True
 
     def lasts_s(self) -> int:
@@ -175,17 +175,17 @@ class Flusher:
             except DamagedDataError as error:
                 found.append(error)
 
-        def computed() -> None:
+        def on_computed() -> None:
             self._digests -= 1
             if isinstance(found[0], DamagedDataError):
-                self.image_is_damaged(found[0])
+                self.on_image_damaged(found[0])
                 self.digest(on_done)
             else:
                 on_done(found[0])
 
-        self._node.jobs.add(run, computed)
+        self._node.jobs.add(run, on_computed)
 
-    def image_is_damaged(self, error: DamagedDataError) -> None:
+    def on_image_damaged(self, error: DamagedDataError) -> None:
         """Reading or changing the image has found that it is damaged: make a new one of what is in memory."""
         if self.makes_anew:
             return
@@ -255,9 +255,9 @@ class Flusher:
             self.writer.abort()
             self.phase = Phase.IDLE
             self.writer = self._point = None
-            self._waiting += self._waiting_for_next  # the next flush holds all that they wait for
-            self._waiting_for_next = []
-            self._wanted = bool(self._waiting)
+            self._after_flush += self._after_next_flush  # the next flush holds all that they wait for
+            self._after_next_flush = []
+            self._wanted = bool(self._after_flush)
 
     def _finish_writing(self) -> None:
         while self._shard.flush is not None and self.phase is Phase.WRITING:
@@ -286,7 +286,7 @@ class Flusher:
                 self.writer = self._storage.writer()
             except DamagedDataError as error:
                 # It rested, and is damaged since: it cannot be opened again.
-                self.image_is_damaged(error)
+                self.on_image_damaged(error)
                 return
         self._point = self._shard.begin_flush(self.writer)
         self.phase = Phase.WRITING
@@ -314,9 +314,9 @@ class Flusher:
             except DamagedDataError as error:
                 self._damage = error
 
-        self._node.jobs.add(finish, self._finished)
+        self._node.jobs.add(finish, self._on_finished)
 
-    def _finished(self) -> None:
+    def _on_finished(self) -> None:
         point = self._point
         assert point is not None
         damage, self._damage = self._damage, None
@@ -324,7 +324,7 @@ class Flusher:
             raise damage
         if damage is not None:
             self.phase = Phase.IDLE
-            self.image_is_damaged(damage)
+            self.on_image_damaged(damage)
         if self.makes_anew and not self._is_new:
             # What was finished is in the damaged image, or is not: it counts for nothing.
             self.phase = Phase.IDLE
@@ -345,10 +345,10 @@ class Flusher:
         log.debug("the image is of index %d now, after %d ms", point.applied.index, self.last_duration_ms)
         self.phase = Phase.IDLE
         self.writer = self._point = None
-        done = self._waiting
-        self._waiting = self._waiting_for_next
-        self._waiting_for_next = []
-        if self._waiting:
+        done = self._after_flush
+        self._after_flush = self._after_next_flush
+        self._after_next_flush = []
+        if self._after_flush:
             self._wanted = True
         for callback in done:
             callback()

@@ -193,10 +193,10 @@ class Incoming:
         if session is not None and session.link is link:
             del self._sessions[link.peer]
             del self._links[link.peer]
-            self.hears_no_more(link.peer)
+            self.on_peer_lost(link.peer)
             self._node.door.on_lost(link.peer)
 
-    def hears_no_more(self, peer: NodeId) -> None:
+    def on_peer_lost(self, peer: NodeId) -> None:
         """The link from a node is lost: what it has sent, including answers, may never arrive."""
         self._node.resting.on_link(peer)
         self._node.observer.elsewhere.on_lost(peer)

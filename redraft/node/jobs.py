@@ -18,20 +18,20 @@ class Jobs:
     """The jobs of one node."""
 
     def __init__(self) -> None:
-        self._waiting: deque[Job] = deque()
+        self._queued: deque[Job] = deque()
         """Those that the server has not taken yet."""
 
     def add(self, run: Callable[[], None], done: Callable[[], None]) -> None:
         """Have the server run something slow in a thread, and `done` here afterwards."""
-        self._waiting.append(Job(run, done))
+        self._queued.append(Job(run, done))
 
     def take(self) -> Job | None:
         """The next job: to be run, and then to be ended, before the node's files are closed."""
-        return self._waiting.popleft() if self._waiting else None
+        return self._queued.popleft() if self._queued else None
 
     def finish(self) -> None:
         """Run the jobs that nobody has taken yet, here and now (SHUTDOWN)."""
-        while self._waiting:
-            job = self._waiting.popleft()
+        while self._queued:
+            job = self._queued.popleft()
             job.run()
             job.done()

@@ -126,7 +126,7 @@ class Leadership:
         led = (raft.leader_id, raft.term)
         if led != self._led:
             before, self._led = self._led, led
-            self._changed(*before)
+            self._on_leader_changed(*before)
         leader, alone = raft.leader, raft.is_alone
         serves = leader is not None and not self.hands_over() and node.shard.applied.index >= leader.first_index
         self.lease_until_ns = FOREVER_NS if alone else raft.lease_until_ms * 1_000_000
@@ -232,7 +232,7 @@ class Leadership:
             and self._node.peers.linked(node)
         ]
 
-    def _changed(self, before: NodeId, term: Term) -> None:
+    def _on_leader_changed(self, before: NodeId, term: Term) -> None:
         node = self._node
         leader_id, new_term = self._led
         if before != NO_NODE:

@@ -111,7 +111,7 @@ class Members:
         """The addresses of the nodes when this one was made. They count until the table has some."""
         self.first_copies = 0
         """How many nodes hold each shard of the cluster, if this one founds it; 0: all."""
-        self.heard: dict[NodeId, str] = {}
+        self.announced_addresses: dict[NodeId, str] = {}
         """The addresses that nodes have told when they made a link to this one."""
         self.address_here = ""
         """The address at which others reach this node; the wildcard address if none was configured."""
@@ -131,7 +131,7 @@ class Members:
         """Where a node is; empty when that is not known."""
         if node == self._node.id and self.address_here and not is_anywhere(self.address_here):
             return self.address_here
-        heard = self.heard.get(node, "")
+        heard = self.announced_addresses.get(node, "")
         record = self._node.config.table.nodes.get(node)
         known = record.address if record is not None else heard or self.first_known.get(node, "")
         if node in self._node.incoming.linked_from():

@@ -87,7 +87,7 @@ class Host(Protocol):
     def follow_slots(self) -> None: ...
 
 
-class _Waiting(NamedTuple):
+class _PendingChange(NamedTuple):
     session: Session
     is_done: Callable[[], bool]
     reply: Callable[[], Reply]
@@ -106,7 +106,7 @@ class Membership:
 
     def __init__(self, node: Host) -> None:
         self._node = node
-        self._waiting: list[_Waiting] = []
+        self._pending_changes: list[_PendingChange] = []
 
     def join(self, session: Session, address: str, incarnation: str, level: int) -> Reply:
         """Admit a new node, and answer with what it needs to know."""
@@ -256,15 +256,15 @@ class Membership:
         made: list[bool] = []
         answer = self._wait(session, lambda: bool(made) and is_done(), reply, doing, hindrance)
 
-        def decided(error: CommandError | None) -> None:
+        def on_decided(error: CommandError | None) -> None:
             if error is None:
                 log.info("%s", change_in_words(change))
                 made.append(True)
-            elif any(each.session is session for each in self._waiting):
+            elif any(each.session is session for each in self._pending_changes):
                 self._forget(session)
                 self._node.desk.unblock(session, error)
 
-        self._node.changes.ask(change, decided)
+        self._node.changes.ask(change, on_decided)
         return answer
 
     def _wait(
@@ -276,21 +276,21 @@ class Membership:
         hindrance: Callable[[], str] = _nothing,
     ) -> Reply:
         deadline_ns = self._node.clock.monotonic_ns() + PATIENCE_MS * 1_000_000
-        self._waiting.append(_Waiting(session, is_done, reply, deadline_ns, doing, hindrance))
+        self._pending_changes.append(_PendingChange(session, is_done, reply, deadline_ns, doing, hindrance))
         self._node.desk.block(session, Blocked("members", on_cancel=lambda: self._forget(session)))
         return NO_REPLY
 
     def _forget(self, session: Session) -> None:
-        self._waiting = [each for each in self._waiting if each.session is not session]
+        self._pending_changes = [each for each in self._pending_changes if each.session is not session]
 
     # As things happen.
 
     def step(self) -> None:
         """Something was applied or time has passed: answer those who need not wait any more."""
-        if not self._waiting:
+        if not self._pending_changes:
             return
         now_ns = self._node.clock.monotonic_ns()
-        for each in list(self._waiting):
+        for each in list(self._pending_changes):
             if each.is_done():
                 self._forget(each.session)
                 self._node.desk.unblock(each.session, each.reply())

@@ -90,7 +90,7 @@ class Node(Side):
             if side.is_visited:
                 self.visited.append(side)
 
-    def collect(self, *, entries_first: bool = False) -> list[Persist]:
+    def drive_raft(self, *, entries_first: bool = False) -> list[Persist]:
         """Propose what was gathered, apply what is committed; returns what must be persisted next, if anything.
 
         To be called again after `on_persisted`, until it returns nothing. `entries_first`: where another node leads,
@@ -102,10 +102,10 @@ class Node(Side):
             return []
         self._hand_on()
         persists = []
-        if self.config.raft.has_ready() and (ready := self.changes.collect()) is not None:
+        if self.config.raft.has_ready() and (ready := self.changes.drive_raft()) is not None:
             persists.append(Persist(self.config.group, self.config.raft, ready))
         for side in self.visited:
-            if (ready := side.replica.collect(entries_first=entries_first)) is not None:
+            if (ready := side.replica.drive_raft(entries_first=entries_first)) is not None:
                 persists.append(Persist(side.shard.group, side.shard.raft, ready))
         if persists:
             self._persists_since_ns = self.clock.monotonic_ns()
@@ -114,7 +114,7 @@ class Node(Side):
     def _hand_on(self) -> None:
         """Execute, or pass on, what was gathered of many clients and what was held back."""
         for side in self.visited:
-            if side.crowd.waiting:
+            if side.crowd.gathered:
                 side.crowd.execute()
             if side.bundles.gathered:
                 side.bundles.send()
@@ -122,7 +122,7 @@ class Node(Side):
                 side.forwarding.step()
 
     def on_persisted(self, persists: list[Persist]) -> None:
-        """What `collect` returned is durable."""
+        """What `drive_raft` returned is durable."""
         for group, raft, ready in persists:
             self.peers.send_raft(group, ready.messages)
             raft.advance(ready)

@@ -27,6 +27,7 @@ from redraft.node.crowd import Crowd
 from redraft.node.desk import Desk
 from redraft.node.disk_watch import DiskWatch
 from redraft.node.door import Door
+from redraft.node.durability_waits import DurabilityWaits
 from redraft.node.evictor import Evictor
 from redraft.node.exec import Exec
 from redraft.node.flusher import Flusher
@@ -71,7 +72,6 @@ from redraft.node.splitting import Splitting
 from redraft.node.statistics import NodeStatistics
 from redraft.node.stopping import ShutdownRequest, Stopping
 from redraft.node.turns import Turns
-from redraft.node.waits import Waits
 from redraft.node.watches import Watches
 from redraft.often import Often
 from redraft.settings import Settings
@@ -100,7 +100,7 @@ class Parts:
     turns: Turns
 
     # Data that are replicated; made when the groups are (`composition.add_groups`): `shard`, `replica`, `blocking`,
-    # `flusher`, `waits` and `watches`.
+    # `flusher`, `durability_waits` and `watches`.
     blocking: Blocking
     clocks: Clocks
     evictor: Evictor
@@ -112,7 +112,7 @@ class Parts:
     room: Room
     shard: Shard
     stopping: Stopping
-    waits: Waits
+    durability_waits: DurabilityWaits
     watches: Watches
 
     slot_map: SlotMap

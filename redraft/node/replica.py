@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from redraft.node.blocking import Blocking
     from redraft.node.clocks import Clocks
     from redraft.node.desk import Desk
+    from redraft.node.durability_waits import DurabilityWaits
     from redraft.node.evictor import Evictor
     from redraft.node.flusher import Flusher, ShardStorage
     from redraft.node.forwarding import Forwarding
@@ -41,7 +42,6 @@ if TYPE_CHECKING:
     from redraft.node.reaper import Reaper
     from redraft.node.room import Room
     from redraft.node.turns import Turns
-    from redraft.node.waits import Waits
     from redraft.node.watches import Watches
     from redraft.settings import Settings
     from redraft.shard.batch import Batch
@@ -99,7 +99,7 @@ class Host(Protocol):
     state_ms: int
     steady_ms: int
     turns: Turns
-    waits: Waits
+    durability_waits: DurabilityWaits
     wanting_snapshot: list[NodeId]
     watches: Watches
 
@@ -166,7 +166,7 @@ class Replica:
         """Whether the next tick must visit this shard even if nothing new happens to it."""
         return self.wants_tick() or self._shard.congested or self._shard.raft.has_ready()
 
-    def collect(self, *, entries_first: bool) -> Ready | None:
+    def drive_raft(self, *, entries_first: bool) -> Ready | None:
         """Propose, send, apply and reply until something must be persisted. Returns that Ready, or None. For
         `entries_first` see `Node.drive_raft`."""
         node = self._node
@@ -208,8 +208,8 @@ class Replica:
             self.has_moved = False
             if not (node.serves and raft.is_alone):
                 node.leadership.follow()
-        if node.waits.waiting:
-            node.waits.step()
+        if node.durability_waits.wanted:
+            node.durability_waits.step()
         return None
 
     def _is_late(self) -> bool:
@@ -339,7 +339,7 @@ class Replica:
         try:
             keyspace = self._storage.load()[0]
         except DamagedDataError as error:
-            node.flusher.image_is_damaged(error)
+            node.flusher.on_image_damaged(error)
             return False
         self._shard.executor.replace_keyspace(keyspace)
         node.watches.follow(keyspace)

@@ -124,10 +124,10 @@ class Settling:
         self._ask(Settled())
 
     def _ask(self, change: Change) -> None:
-        def told(error: CommandError | None) -> None:
+        def on_decided(error: CommandError | None) -> None:
             """If it was not made, the next tick asks again."""
 
-        self._node.changes.ask(change, told)
+        self._node.changes.ask(change, on_decided)
 
 
 def owners(

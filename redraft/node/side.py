@@ -148,7 +148,7 @@ class Side(Parts):
         """Write all shards' memtables into their images; `on_done` is called when all are durable."""
         left = len(self.sides)
 
-        def done() -> None:
+        def on_side_flushed() -> None:
             nonlocal left
             left -= 1
             if not left and on_done is not None:
@@ -156,7 +156,7 @@ class Side(Parts):
 
         for side in self.sides:
             side.stir()
-            side.flusher.request(None if on_done is None else done)
+            side.flusher.request(None if on_done is None else on_side_flushed)
 
     def evictable_bytes(self) -> int:
         """The bytes of the keys that may be evicted."""
@@ -170,7 +170,7 @@ class Side(Parts):
         """Assert the invariants of what concerns this shard."""
         for part in (
             self.shard, self.watches, self.blocking, self.bundles, self.crowd, self.forwarding, self.guests, self.reads,
-            self.waits, self.evictor,
+            self.durability_waits, self.evictor,
         ):  # fmt: skip
             part.check()
 

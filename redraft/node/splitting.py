@@ -97,7 +97,7 @@ class Splitting:
             parts = self._parts_of_large(side, slots) or self._parts_of_busy(side, slots, passed_ms)
             if may_ask and parts is not None and parts[1]:
                 self._loads.pop(group, None)
-                node.changes.ask(SplitShard(group, (ranges_of(parts[1]),), table.last_move), self._told)
+                node.changes.ask(SplitShard(group, (ranges_of(parts[1]),), table.last_move), self._on_decided)
                 may_ask = False
 
     def _parts_of_large(self, side: Side, slots: list[int]) -> Sequence[list[int]] | None:
@@ -133,7 +133,7 @@ class Splitting:
         return parts
 
     @staticmethod
-    def _told(error: CommandError | None) -> None:
+    def _on_decided(error: CommandError | None) -> None:
         if error is not None:
             log.info("the shard is not divided: %s", error)
 

@@ -130,7 +130,7 @@ class Switch:
         self.spreads = Spreads(node)
         self._weaving = Weaving(node)
         self._own_part = OwnPart(node)
-        self._waiting: dict[Session, int] = {}
+        self._held_until_ms: dict[Session, int] = {}
         """Sessions whose next command is for a slot that is shut, or asks for the leaders of all shards, and when each
         is told at last that this takes too long, on the monotonic clock (ms)."""
         self._by_one_key: dict[bytes, int] = {}
@@ -231,16 +231,16 @@ class Switch:
     def _await_owner(self, session: Session, argv: list[bytes]) -> None:
         """Look at nothing more of a session until the slot that its next command wants is somebody's, or each shard has
         a leader."""
-        self._waiting[session] = self._node.steady_ms + (LEADERS_MS if self._asks_for_leaders(argv) else HOLD_MS)
+        self._held_until_ms[session] = self._node.steady_ms + (LEADERS_MS if self._asks_for_leaders(argv) else HOLD_MS)
         self._node.desk.block(session, Blocked("leader", on_cancel=lambda: self._forget(session)))
 
     def _forget(self, session: Session) -> None:
-        self._waiting.pop(session, None)
+        self._held_until_ms.pop(session, None)
 
     def look_again(self) -> None:
         """Slots have moved: route the sessions again that wait for a slot or for its former shard."""
         self._own_part.on_slots_moved()
-        waiting, self._waiting = self._waiting, {}
+        waiting, self._held_until_ms = self._held_until_ms, {}
         for session in waiting:
             self._node.desk.unblock(session, NO_REPLY)
         for place, side in enumerate(self._node.sides):
@@ -258,13 +258,13 @@ class Switch:
         """A Raft tick: answer the clients that ask for the leaders once each shard has one or their time is up, and
         refuse those that have waited too long for slots."""
         router, desk = self._node.sides[0].router, self._node.desk
-        for session, until_ms in list(self._waiting.items()):
+        for session, until_ms in list(self._held_until_ms.items()):
             asks, is_late = self._asks_for_leaders(session.backlog[0]), until_ms <= self._node.steady_ms
             if asks and (session.multi is not None or self._are_all_led()):  # MULTI may have come right before it
-                del self._waiting[session]
+                del self._held_until_ms[session]
                 desk.unblock(session, NO_REPLY)
             elif is_late:
-                del self._waiting[session]
+                del self._held_until_ms[session]
                 argv = session.backlog.popleft()
                 if asks is not None:
                     desk.unblock(session, router.session_reply(session, asks, argv, None))

@@ -217,7 +217,7 @@ class App:
         node.receive_snapshot = partial(SnapshotReceiver, node, places)
         loaded_indexes = [side.shard.applied.index for side in node.sides]
         # What is known to be committed is applied before anything is written.
-        persists = node.collect()
+        persists = node.drive_raft()
         store.open_for_writing()
         opened.open_first(images)
         node.memory.keep_lives = directory.keep_lives

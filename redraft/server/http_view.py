@@ -1,4 +1,4 @@
-"""The node as its HTTP side sees it: implements `redraft.http.node.Node`.
+"""The node as its HTTP side sees it: implements `redraft.http.view.NodeView`.
 
 Commands go the road of all clients: there are some connections to this very node (`clients.connect_within`), and each
 request borrows one. One that failed, or that was left while replies were still to come, is not used again.
@@ -15,7 +15,7 @@ import trio
 
 from redraft.addresses import is_anywhere
 from redraft.errors import CommandError, reason_of
-from redraft.http.node import UnavailableError
+from redraft.http.view import UnavailableError
 from redraft.metric import Family, Series
 from redraft.node.access_log import Refusal
 from redraft.node.greeting import check_credentials

@@ -348,7 +348,7 @@ class Reactor:
             self._persisting = False
             node.on_persisted(self._persistence.take())
         # In the thread an fsync takes long: what is committed is not kept waiting for it.
-        while persists := node.collect(entries_first=not self._persistence.threaded):
+        while persists := node.drive_raft(entries_first=not self._persistence.threaded):
             # Entries leave while this node's own fsync runs, and so do answers to those who have only read.
             self._send()
             if not self._persistence.write(persists, self.wake, patient=not node.serves):

@@ -71,7 +71,7 @@ async def send_snapshot(node: Side, reactor: Reactor, storage: DiskShardStorage,
             contents = await trio.to_thread.run_sync(_take, storage, directory, node.shard.group)
         except DamagedDataError as error:
             # What is sent is read first, or a node that joins is sent the damage again and again.
-            node.flusher.image_is_damaged(error)
+            node.flusher.on_image_damaged(error)
             raise
         # The log after it is needed until the other node has caught up; a later flush lets go of it.
         node.flusher.needed_behind[peer] = contents.meta.index

@@ -317,7 +317,7 @@ def test_a_stranger_is_not_let_in(fleet: Fleet) -> None:
     with_id = [answer_of(greet(node(number, "x", f"of {number}"), fleet[1])) for number in (4, 1000)]
     assert with_id == [f"{REFUSED}node {n} is no member, as far as this node has heard" for n in (4, 1000)]
     assert not fleet[1].node.members.met.keys() & {4, 1000}, "and what it says of itself is not kept"
-    assert not fleet[1].node.members.heard
+    assert not fleet[1].node.members.announced_addresses
 
 
 def test_a_node_alone_that_meets_one_which_came_later_is_an_old_copy_and_stops() -> None:

@@ -446,7 +446,7 @@ def test_a_leader_closes_nobody_who_is_owed_much_at_a_follower(fleet: Fleet, bef
 def test_what_was_asked_while_the_leader_had_no_link_to_answer_over_is_asked_again(fleet: Fleet) -> None:
     leader, follower = fleet[1].node, fleet[2].node
     leader.on_link_lost(NodeId(2))
-    follower.incoming.hears_no_more(NodeId(1))
+    follower.incoming.on_peer_lost(NodeId(1))
     client = fleet[2].connect()
     assert say(fleet, client, "INCR n") == []
     leader.on_link_opened(NodeId(2))

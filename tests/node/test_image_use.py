@@ -126,7 +126,7 @@ def test_who_finds_its_image_damaged_gives_up_leading_and_makes_it_anew(fleet: F
     storage = fleet[1].node.flusher._storage
     assert isinstance(storage, DictStorage)
     storage.records.clear()
-    fleet[1].node.flusher.image_is_damaged(DamagedDataError("the data is damaged"))
+    fleet[1].node.flusher.on_image_damaged(DamagedDataError("the data is damaged"))
     fleet.pass_time(1000)
     fleet[1].finish()
     assert fleet[1].node.shard.raft.leader is None

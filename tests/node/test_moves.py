@@ -243,7 +243,7 @@ def test_a_node_alone_sends_what_it_answers_itself_to_nobody() -> None:
     node.begin_tick()
     for client, data in world.inbox:
         node.receive(client.session, data)
-        persists = node.collect()
+        persists = node.drive_raft()
         node.take_frames()
         assert node.desk.take_outgoing().keys().isdisjoint(node.desk.parts.values())
         world._write(persists)

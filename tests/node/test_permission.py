@@ -126,7 +126,7 @@ def test_who_started_anew_is_not_answered_what_it_asked_in_its_earlier_life(flee
     leader.reads.on_question(NodeId(2), 1)
     fleet[1].tick()
     round_ = leader.shard.raft.leader._rounds.newest  # type: ignore[union-attr]
-    leader.incoming.hears_no_more(NodeId(2))
+    leader.incoming.on_peer_lost(NodeId(2))
     leader.shard.raft.step(HeartbeatReply(NodeId(3), NodeId(1), leader.shard.raft.term, round_))
     fleet[1].frames.clear()
     fleet[1].tick()

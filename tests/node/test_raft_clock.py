@@ -119,7 +119,7 @@ def test_a_promise_begins_when_the_leader_is_heard_however_long_the_node_slept(f
     raft.step(heartbeat(fleet))
     heard_ns = clock.ns
     node.raft_clock.wake()  # a shard that rests has risen
-    assert node.collect() == []  # the leader is answered
+    assert node.drive_raft() == []  # the leader is answered
     node.raft_clock.sleep()
     while promises(fleet):
         clock.ns += 5 * MS

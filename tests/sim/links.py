@@ -50,7 +50,7 @@ class LinkKeeper:
     def look(self) -> None:
         """Look at who the members are."""
         node = self.machine.node
-        heard = tuple(node.members.heard.items())
+        heard = tuple(node.members.announced_addresses.items())
         seen = (node.config.table, *(raft.conf for _, raft in self.machine.rafts()))
         if self._seen[1:] == seen and self._seen[0] == heard:
             return

@@ -572,7 +572,7 @@ class Machine:
         self._collect()
 
     def _collect(self) -> None:
-        persists = self.node.collect(entries_first=self.inline)
+        persists = self.node.drive_raft(entries_first=self.inline)
         step = partial(self._write, persists) if persists else self._end_tick
         if not self._takes_time(step):
             step()

@@ -100,7 +100,7 @@ class ShardNode:
         logs = {group: self.store.group(group) for group in (CONFIG_GROUP, FIRST_SHARD_GROUP)}
         add_groups(self.node, NodeId(1), logs, {FIRST_SHARD_GROUP: Stored(loaded, self.storage)})
         self.shard = self.node.shard
-        assert not self.node.collect()
+        assert not self.node.drive_raft()
         self.store.open_for_writing()
         self.image.open_for_writing()
         begin_to_serve(self.node, self._write)
@@ -158,7 +158,7 @@ class ShardNode:
         raise AssertionError("the flush does not end")
 
     def _persist(self) -> None:
-        while persists := self.node.collect():
+        while persists := self.node.drive_raft():
             self._write(persists)
             self.node.on_persisted(persists)
 

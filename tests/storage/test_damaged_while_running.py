@@ -76,8 +76,8 @@ def test_what_is_sent_to_another_node_is_read_first(
     try:
         node.storage.checkpoint(tmp_path / "sending")
     except DamagedDataError as error:
-        node.node.flusher.image_is_damaged(error)
-        node.node.flusher.image_is_damaged(error)
+        node.node.flusher.on_image_damaged(error)
+        node.node.flusher.on_image_damaged(error)
     run_until_idle(node)
     assert node.storage.checkpoint(tmp_path / "sending").index == node.shard.flushed
     assert_made_anew(node, open_node, caplog)
@@ -131,7 +131,7 @@ def test_the_log_is_kept_until_there_is_a_whole_image(node: Any, monkeypatch: py
     assert flusher.phase is Phase.WRITING
     while flusher.phase is Phase.WRITING:
         flusher.step()
-    flusher.image_is_damaged(DamagedDataError("seen by another thread while the flush is being finished"))
+    flusher.on_image_damaged(DamagedDataError("seen by another thread while the flush is being finished"))
     job = node.node.jobs.take()
     job.run()
     job.done()
@@ -147,7 +147,7 @@ def test_a_disk_that_damages_the_new_image_too_stops_the_node(node: Any, monkeyp
         raise DamagedDataError("the data is damaged")
 
     monkeypatch.setattr(shard_storage, "_check_snapshot", damaged)
-    node.node.flusher.image_is_damaged(DamagedDataError("the data is damaged"))
+    node.node.flusher.on_image_damaged(DamagedDataError("the data is damaged"))
     with pytest.raises(DamagedDataError):
         run_until_idle(node)
 
@@ -172,7 +172,7 @@ def test_a_power_cut_while_the_new_image_takes_its_place(
         sync(path)
 
     monkeypatch.setattr(shard_storage, "sync_directory", cut)
-    node.node.flusher.image_is_damaged(DamagedDataError("the data is damaged"))
+    node.node.flusher.on_image_damaged(DamagedDataError("the data is damaged"))
     if steps < 3:
         with pytest.raises(PowerCut):
             run_until_idle(node)

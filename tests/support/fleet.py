@@ -129,7 +129,7 @@ class Fleet:
     def _break(self, sender: NodeId, to: NodeId) -> None:
         self.cuts.add((sender, to))
         self.worlds[sender].node.on_link_lost(to)
-        self.worlds[to].node.incoming.hears_no_more(sender)
+        self.worlds[to].node.incoming.on_peer_lost(sender)
 
     def heal(self) -> None:
         """All links are back."""
@@ -146,7 +146,7 @@ class Fleet:
         for other, world in self.worlds.items():
             if other not in self.down:
                 world.node.on_link_lost(gone)
-                world.node.incoming.hears_no_more(gone)
+                world.node.incoming.on_peer_lost(gone)
 
     def start(self, node: int) -> None:
         """It is started again, with its disk."""

@@ -332,7 +332,7 @@ class World:
             persists, self._persisting = self._persisting, []
             self._write(persists)
             node.on_persisted(persists)
-        while persists := node.collect(entries_first=True):
+        while persists := node.drive_raft(entries_first=True):
             self.frames += node.take_frames()
             if self.hold:
                 self._persisting = persists

@@ -231,7 +231,7 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
     if not node.shard.is_held:
         raise CommandError(f"ERR this node has nothing of shard {node.shard.group}")
 
-    def computed(found: ImageDigest) -> None:
+    def on_computed(found: ImageDigest) -> None:
         applied = found.point.applied
         pairs: list[tuple[Any, Any]] = [(b"applied-index", applied.index), (b"applied-term", applied.term)]
         pairs += [(b"keys", found.keys), (b"digest", found.sha256.encode())]
@@ -239,7 +239,7 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
 
     node.desk.block(session, Blocked("digest"))
     node.stir()
-    node.flusher.digest(computed)
+    node.flusher.digest(on_computed)
     return NO_REPLY
 
 

@@ -65,14 +65,14 @@ def sleep(context: SessionContext, argv: list[bytes]) -> Any:
     node, session = context.node, context.session
     took_ns = _sleep_ns(argv)
 
-    def wake() -> None:
+    def on_wake() -> None:
         _has_slept(node, session, argv, took_ns)
         node.desk.unblock(session, OK)
 
     if context.in_transaction:  # which has slept before it began, see `sleep_first`
         _has_slept(node, session, argv, took_ns)
         return OK
-    _fall_asleep(node, session, took_ns, wake)
+    _fall_asleep(node, session, took_ns, on_wake)
     return NO_REPLY
 
 
@@ -93,9 +93,9 @@ def _sleep_ns(argv: list[bytes]) -> int:
     return int(min(max(parse.floating(argv[2]), 0.0), LONGEST_SLEEP_S) * 1e9)
 
 
-def _fall_asleep(node: Side, session: Session, took_ns: int, wake: Callable[[], None]) -> None:
+def _fall_asleep(node: Side, session: Session, took_ns: int, on_wake: Callable[[], None]) -> None:
     node.pause.begin(took_ns // 1_000_000, writes_only=False)
-    node.desk.block(session, Blocked("sleep", deadline_ns=node.clock.monotonic_ns() + took_ns, on_timeout=wake))
+    node.desk.block(session, Blocked("sleep", deadline_ns=node.clock.monotonic_ns() + took_ns, on_timeout=on_wake))
 
 
 def _has_slept(node: Side, session: Session, argv: list[bytes], took_ns: int) -> None:
@@ -142,14 +142,14 @@ def loadaof(context: SessionContext, argv: list[bytes]) -> Any:
 def _reload(context: SessionContext) -> Any:
     node, session = context.node, context.session
 
-    def flushed() -> None:
+    def on_flushed() -> None:
         if node.replica.reload_keyspace():
             node.desk.unblock(session, OK)
         else:
-            node.flusher.request(flushed)
+            node.flusher.request(on_flushed)
 
     node.desk.block(session, Blocked("reload"))
-    node.flusher.request(flushed)
+    node.flusher.request(on_flushed)
     return NO_REPLY
 
 

@@ -24,7 +24,7 @@ from redraft.slots import key_slot
 BEFORE_CALL = 3
 """Words before the write: REDRAFT, ONCE and the name."""
 NO_WRITE = "ERR '{name}' is no write that REDRAFT ONCE can do: send it by itself"
-WAITS = "ERR '{name}' may wait, which REDRAFT ONCE cannot: use its form that does not"
+MAY_BLOCK = "ERR '{name}' may wait, which REDRAFT ONCE cannot: use its form that does not"
 TOO_MANY = "ERR {limit} writes are remembered already (once-limit): wait, or have them forgotten sooner (once-window)"
 
 
@@ -71,5 +71,5 @@ def _write(trial: Trial, call: list[bytes]) -> Command:
     if called.kind is not Kind.DATA_WRITE or called.name == "redraft|once":
         raise CommandError(NO_WRITE.format(name=called.name))
     if called.blocks(call):
-        raise CommandError(WAITS.format(name=called.name))
+        raise CommandError(MAY_BLOCK.format(name=called.name))
     return called

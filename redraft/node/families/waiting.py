@@ -1,4 +1,4 @@
-"""WAIT and WAITAOF: whether other nodes have a client's writes (Redis: replication.c). See node/waits.py."""
+"""WAIT and WAITAOF: whether other nodes have a client's writes (Redis: replication.c). See node/durability_waits.py."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from redraft.commands import errors, parse
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.integers import INT64_MAX
+from redraft.node.durability_waits import Wanted
 from redraft.node.session_context import SessionContext
-from redraft.node.waits import Wanted
 
 _TIMEOUT_NOT_AN_INTEGER = "ERR timeout is not an integer or out of range"
 _NOT_ALWAYS = "ERR WAITAOF cannot be used when numlocal is set but appendfsync is not always."
@@ -27,7 +27,7 @@ def _last_write(context: SessionContext) -> int:
 
 
 def _wait(context: SessionContext, wanted: Wanted, timeout_ms: int) -> Any:
-    waits = context.node.waits
+    waits = context.node.durability_waits
     if context.in_transaction:
         return wanted.reply(waits.durable(wanted.write_index))
     return waits.wait(context.session, wanted, timeout_ms)

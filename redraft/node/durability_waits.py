@@ -38,14 +38,14 @@ class Wanted(NamedTuple):
     reply: Callable[[Durable], Reply]
 
 
-class Waits:
+class DurabilityWaits:
     """The sessions that wait at this leader until other nodes have their writes on disk."""
 
     def __init__(self, desk: Desk, clock: Clock, raft: RaftNode) -> None:
         self._desk = desk
         self._clock = clock
         self._raft = raft
-        self.waiting: dict[Session, Wanted] = {}
+        self.wanted: dict[Session, Wanted] = {}
         """What each waiting session waits for."""
 
     def wait(self, session: Session, wanted: Wanted, timeout_ms: int) -> Reply:
@@ -53,7 +53,7 @@ class Waits:
         durable = self.durable(wanted.write_index)
         if _is_enough(durable, wanted):
             return wanted.reply(durable)
-        self.waiting[session] = wanted
+        self.wanted[session] = wanted
         deadline_ns = self._clock.monotonic_ns() + timeout_ms * 1_000_000 if timeout_ms else None
         blocked = Blocked("wait", deadline_ns, lambda: self._answer(session), lambda: self._forget(session))
         blocked.on_error = lambda: self._refuse(session, errors.UNBLOCKED)
@@ -72,30 +72,30 @@ class Waits:
         if self._raft.leader is None:  # the node is about to notice that
             self._refuse(session, errors.UNBLOCKED_BY_CHANGE)
             return
-        wanted = self.waiting.pop(session)
+        wanted = self.wanted.pop(session)
         self._desk.unblock(session, wanted.reply(self.durable(wanted.write_index)))
 
     def _refuse(self, session: Session, text: str) -> None:
-        del self.waiting[session]
+        del self.wanted[session]
         self._desk.unblock(session, CommandError(text))
 
     def _forget(self, session: Session) -> None:
-        self.waiting.pop(session, None)
+        self.wanted.pop(session, None)
 
     def step(self) -> None:
         """Nodes may have written more: answer those that have waited for it."""
-        for session, wanted in list(self.waiting.items()):
+        for session, wanted in list(self.wanted.items()):
             if _is_enough(self.durable(wanted.write_index), wanted):
                 self._answer(session)
 
     def on_leadership_lost(self) -> None:
         """This node no longer leads, and does not know any more which nodes have what."""
-        for session in list(self.waiting):
+        for session in list(self.wanted):
             self._refuse(session, errors.UNBLOCKED_BY_CHANGE)
 
     def check(self) -> None:
         """Assert the invariants."""
-        assert all(session.blocked is not None for session in self.waiting)
+        assert all(session.blocked is not None for session in self.wanted)
 
 
 def _is_enough(durable: Durable, wanted: Wanted) -> bool:

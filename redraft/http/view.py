@@ -15,7 +15,7 @@ class UnavailableError(Exception):
     """The node does not answer commands now; the text says why."""
 
 
-class Node(Protocol):
+class NodeView(Protocol):
     """A node as HTTP sees it."""
 
     @property
@@ -65,7 +65,7 @@ class Node(Protocol):
         some seconds."""
 
 
-async def ask(node: Node, *words: bytes) -> Any:
+async def ask(node: NodeView, *words: bytes) -> Any:
     """One command."""
     return (await node.ask(words))[0]
 
