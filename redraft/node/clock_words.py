@@ -43,3 +43,9 @@ class ClockWord(msgspec.Struct, frozen=True, array_like=True):
             if state.group == group:
                 return structs.replace(self, state_ms=state.state_ms, epoch=state.epoch)
         return structs.replace(self, state_ms=0, epoch=0)
+
+
+def combine_words(words: list[tuple[GroupId, ClockWord]]) -> ClockWord:
+    """One word for several shards, of which the first shard comes first. `ClockWord.of` takes it apart again."""
+    states = [StateWord(group, word.state_ms, word.epoch) for group, word in words[1:]]
+    return structs.replace(words[0][1], states=states)

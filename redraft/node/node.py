@@ -21,12 +21,10 @@ from __future__ import annotations
 
 from random import Random
 
-from msgspec import structs
-
 from redraft.clock import Clock
 from redraft.commands.table import CommandTable
 from redraft.ids import FIRST_SHARD_GROUP, NodeId
-from redraft.node.clock_words import ClockWord, StateWord
+from redraft.node.clock_words import ClockWord, combine_words
 from redraft.node.replica import Persist
 from redraft.node.session import Session
 from redraft.node.side import Side
@@ -67,7 +65,7 @@ class Node(Side):
             self.state_ms = self.clocks.now_ns(now_ns) // 1_000_000
             if before_ms != (self.steady_ms, self.state_ms) or self.shard.raft.has_ready():
                 self.visit()
-            self._rest()
+            self.drop_idle_sides()
             for side in self.visited:
                 if side is not self:
                     self.tell_time(side)
@@ -79,16 +77,6 @@ class Node(Side):
             for side in self.visited:
                 side.replica.begin_tick()
         self.turns.go_on()
-
-    def _rest(self) -> None:
-        """Leave out sides from `visited` that have nothing left to do."""
-        visited = self.visited
-        self.visited = []
-        for side in visited:
-            side.is_visited = side.is_stirred or side.replica.is_busy()
-            side.is_stirred = False
-            if side.is_visited:
-                self.visited.append(side)
 
     def drive_raft(self, *, entries_first: bool = False) -> list[Persist]:
         """Propose what was gathered, apply what is committed; returns what must be persisted next, if anything.
@@ -218,9 +206,7 @@ class Node(Side):
 
     def _clock_word(self) -> ClockWord:
         """What this node's clocks show, with the times of all shards' states."""
-        words = [(side.shard.group, side.clocks.word()) for side in self.awake]
-        states = [StateWord(group, word.state_ms, word.epoch) for group, word in words[1:]]
-        return structs.replace(words[0][1], states=states)
+        return combine_words([(side.shard.group, side.clocks.word()) for side in self.awake])
 
     def on_link_opened(self, peer: NodeId) -> None:
         """The link to a node is open, so messages can be sent to it."""

@@ -83,6 +83,16 @@ class Side(Parts):
             if self is not self.whole:
                 self.look_at_clock()
 
+    def drop_idle_sides(self) -> None:
+        """Remove the sides that have nothing left to do from `visited`. Called on the node itself."""
+        visited = self.visited
+        self.visited = []
+        for side in visited:
+            side.is_visited = side.is_stirred or side.replica.is_busy()
+            side.is_stirred = False
+            if side.is_visited:
+                self.visited.append(side)
+
     def look_at_clock(self) -> None:
         """A side that was not visited is about to execute something: what is due by now is not shown."""
         self.whole.tell_time(self)
