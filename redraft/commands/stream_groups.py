@@ -179,6 +179,7 @@ def xgroup_delconsumer(context: Context, argv: list[bytes]) -> Any:
     complexity="O(M*log(N)) where M is the number of entries returned and N that of pending entries.",
     summary="Get entries that no other consumer of the group has got, or wait for some; or one's own pending ones",
     syntax="GROUP {group consumer} [COUNT count] [BLOCK milliseconds] [NOACK] streams=STREAMS {key... id...}",
+    traits="blocks_by_option",
 )  # fmt: skip
 def xreadgroup(context: Context, argv: list[bytes]) -> Any:
     asked = reading(context, argv, in_group=True)

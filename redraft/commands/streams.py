@@ -199,6 +199,7 @@ def xrevrange(context: Context, argv: list[bytes]) -> Any:
     "XREAD", -4, "readonly blocking movablekeys", since="5.0.0", find_keys=StreamsFinder(1), access="RO access",
     complexity=_RANGE, summary="Get entries of several streams with ids above those given, or wait for some",
     syntax="[COUNT count] [BLOCK milliseconds] streams=STREAMS {key... id...}",
+    traits="blocks_by_option",
 )  # fmt: skip
 def xread(context: Context, argv: list[bytes]) -> Any:
     asked = reading(context, argv, in_group=False)

@@ -36,6 +36,12 @@ NO_LOOKUP = "no_lookup"
 ALWAYS_ANSWERS = "always_answers"
 TELLS_OF_DATA = "tells_of_data"
 NULL_TELLS = "null_tells"
+CARRIES_SCRIPT = "carries_script"
+NAMES_SCRIPT = "names_script"
+SAVES_FIRST = "saves_first"
+TELLS_TIME = "tells_time"
+BLOCKS_BY_OPTION = "blocks_by_option"
+TO_SHARD_CHANNEL = "to_shard_channel"
 
 TRAITS = {
     NEEDS_KEYS: "A write that changes nothing where none of its keys is there: then it is executed as a read, and costs"
@@ -75,5 +81,11 @@ TRAITS = {
     TELLS_OF_DATA: "It concerns the node, and tells of its data: these must have what its session has written.",
     NULL_TELLS: "A read that answers null only where its one key is not there.",
     NAMES_WAITER: "A word of the log: it names the wait of the command behind it.",
+    CARRIES_SCRIPT: "Its first argument is the source of a script.",
+    NAMES_SCRIPT: "Its first argument is the SHA-1 of a script.",
+    SAVES_FIRST: "It saves unless it has the option NOSAVE, so only that form is allowed while a script is busy.",
+    TELLS_TIME: "It answers with the time, which stands still while a script runs.",
+    BLOCKS_BY_OPTION: "It blocks only with the option BLOCK, which scripts may not use.",
+    TO_SHARD_CHANNEL: "It publishes to a shard channel, which no pattern matches.",
 }
 """Every trait, and what it means."""

@@ -152,7 +152,7 @@ class Away:
 
     def _join(self, gathered: ForwardedRequest, command: Command, argv: list[bytes]) -> None:
         if command.group == "scripting":
-            argv = self._node.seen_scripts.passed_on(self._node.shard, argv)
+            argv = self._node.seen_scripts.passed_on(self._node.shard, command, argv)
         gathered.commands.append(argv)
         gathered.writes = gathered.writes or command.kind is Kind.DATA_WRITE
         if UNWATCHES in command.traits:

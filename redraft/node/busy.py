@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol
 
-from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, WATCHES
+from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SAVES_FIRST, WATCHES
 from redraft.errors import CommandError
 from redraft.node.session import Session
 from redraft.resp.reply import Map
@@ -214,7 +214,7 @@ class Busy:
             return False
         if session.multi is not None and NOT_QUEUED not in command.traits:
             return False
-        return command.name != "shutdown" or b"nosave" in [word.lower() for word in argv]
+        return SAVES_FIRST not in command.traits or b"nosave" in [word.lower() for word in argv]
 
     def _answer(self, session: Session, argv: list[bytes]) -> None:
         node = self._node

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from redraft.commands import parse
 from redraft.commands.command import Command, Kind
-from redraft.commands.traits import IN_PLACE, SELECTS
+from redraft.commands.traits import IN_PLACE, SELECTS, TELLS_TIME
 from redraft.errors import CommandError
 from redraft.resp.reply import OK
 
@@ -89,7 +89,7 @@ class Call:
 
     def _own(self, command: Command, argv: list[bytes]) -> Any:
         """A command of the session or the node."""
-        if command.name == "time":
+        if TELLS_TIME in command.traits:
             self._time_us = self._time_us or self._scripts.next_us(self.state_ms())
             return [b"%d" % (self._time_us // 1_000_000), b"%d" % (self._time_us % 1_000_000)]
         return self._scripts.answer(command, argv)

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from redraft.commands import errors, parse
 from redraft.commands.command import Command
 from redraft.commands.context import Context
+from redraft.commands.traits import BLOCKS_BY_OPTION, TO_SHARD_CHANNEL
 from redraft.errors import CommandError
 from redraft.glob import matcher
 from redraft.keyspace.library import Library
@@ -344,7 +345,7 @@ class Scripts:
             raise CommandError(WRONG_ARITY)
         if "noscript" in command.flags and not (self.calls_admin and command.flags >= ADMIN):
             raise CommandError(NOT_ALLOWED)
-        if command.name in ("xread", "xreadgroup"):
+        if BLOCKS_BY_OPTION in command.traits:
             if _would_wait(argv):
                 name = argv[0].decode("latin-1")
                 raise CommandError(f"ERR {name} command is not allowed with BLOCK option from scripts")
@@ -396,7 +397,7 @@ class Scripts:
     def foretell(self, command: Command, argv: list[bytes]) -> int:
         """How many clients will hear what a script publishes, which it does when what it wrote can be seen."""
         channels = self._node.channels
-        if command.name == "spublish":
+        if TO_SHARD_CHANNEL in command.traits:
             return channels.listeners(SHARD, argv[1])
         patterns = [name for name in channels.names(PATTERN) if matcher(name)(argv[1])]
         return channels.listeners(NAMED, argv[1]) + sum(channels.listeners(PATTERN, name) for name in patterns)

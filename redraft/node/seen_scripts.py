@@ -19,15 +19,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Protocol
 
+from redraft.commands.command import Command, Kind
+from redraft.commands.traits import CARRIES_SCRIPT, NAMES_SCRIPT
 from redraft.ids import GroupId, Term
 from redraft.keyspace.library import MOST_SCRIPT_BYTES, Sources, sha1
 
 if TYPE_CHECKING:
     from redraft.shard.shard import Shard
-
-SOURCES = {b"eval", b"eval_ro"}
-BY_SHA = {b"evalsha": b"EVAL", b"evalsha_ro": b"EVAL_RO"}
-"""What is said with the source in place of the SHA-1."""
 
 
 class Side(Protocol):
@@ -54,9 +52,9 @@ class SeenScripts:
         self._told: dict[tuple[GroupId, str], Term] = {}
         """Which shards' leaders were sent which scripts, and in which term: the next one may not know them."""
 
-    def look_at(self, argv: list[bytes]) -> None:
+    def look_at(self, command: Command, argv: list[bytes]) -> None:
         """A client has sent a command about scripts, which may have the source of one."""
-        if argv[0].lower() in SOURCES and len(argv) > 1:
+        if CARRIES_SCRIPT in command.traits and len(argv) > 1:
             self.put(sha1(argv[1]), argv[1])
 
     def put(self, sha: str, source: bytes) -> None:
@@ -73,10 +71,9 @@ class SeenScripts:
         self._follow_flushes()
         return self._sources.get(sha)
 
-    def passed_on(self, shard: Shard, argv: list[bytes]) -> list[bytes]:
+    def passed_on(self, shard: Shard, command: Command, argv: list[bytes]) -> list[bytes]:
         """A command that the leader of a shard is sent: with the source of its script, if it may need that."""
-        instead = BY_SHA.get(argv[0].lower())
-        if instead is None:
+        if NAMES_SCRIPT not in command.traits:
             return argv
         sha = argv[1].lower().decode("latin-1")
         if sha in shard.keyspace.library.scripts or self._told.get((shard.group, sha)) == shard.raft.term:
@@ -85,7 +82,7 @@ class SeenScripts:
         if source is None:
             return argv
         self._told[shard.group, sha] = shard.raft.term
-        return [instead, source, *argv[2:]]
+        return [b"EVAL_RO" if command.kind is Kind.DATA_READ else b"EVAL", source, *argv[2:]]
 
     def _follow_flushes(self) -> None:
         before = self._flushes

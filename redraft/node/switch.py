@@ -178,7 +178,7 @@ class Switch:
                     if session.is_blocked():
                         break
                 if command is not None and command.group == "scripting":
-                    self._node.seen_scripts.look_at(argv)
+                    self._node.seen_scripts.look_at(command, argv)
                 found = 0 if command is None else self._place(session, command, argv)
             if position == begin:
                 place = found

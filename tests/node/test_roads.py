@@ -23,12 +23,25 @@ ROADS = {
     "A GET at a follower": (2, "GET k", b"v"),
 }
 
-ON_THE_ROAD = (
-    "node/input.py", "node/switch.py", "node/router.py", "node/resolver.py", "node/away.py", "node/forwarding.py",
-    "node/guests.py", "node/reads.py", "node/replica.py", "node/desk.py", "node/turns.py", "shard/batch.py",
-    "shard/shard.py", "shard/lookups.py", "shard/used_keys.py", "shard/present.py", "commands/joined.py",
-)  # fmt: skip
-"""What every command passes, whichever it is."""
+PACKAGE = Path(redraft.__file__).parent
+FILES = sorted(f"{folder}/{path.name}" for folder in ("node", "shard") for path in (PACKAGE / folder).glob("*.py"))
+ALLOWED_NAMES = {
+    # Commands that the node composes itself, for the log or for the leader.
+    "node/evictor.py": "unlink pexpireat", "node/exec.py": "exec", "node/scripts.py": "script",
+    "node/seen_scripts.py": "eval eval_ro", "node/split.py": "exec select unwatch",
+    # Markers in the format of a log entry.
+    "shard/entry.py": "multi exec select", "shard/executor.py": "multi exec",
+    # SCRIPT KILL and FUNCTION KILL are recognised in bytes that are not parsed yet; "command" is a field of a reply.
+    "node/busy.py": "script function command",
+    # Options, fields, labels and attributes that are only spelled like a command.
+    "node/blocking.py": "keys", "node/describe.py": "multi watch", "node/durability_waits.py": "wait",
+    "node/forwarded.py": "command", "node/greeting.py": "auth", "node/metrics.py": "command",
+    "node/migrating.py": "auth copy keys migrate", "node/move_carrier.py": "keys", "node/observer.py": "command",
+    "node/redirect.py": "cluster", "node/script_calls.py": "pubsub", "node/session.py": "hello monitor multi watch",
+    "node/shard_metrics.py": "keys", "node/side.py": "cluster config memory",
+    "node/subscriptions.py": "subscribe unsubscribe",
+}  # fmt: skip
+"""The names of commands that a file may contain. REDRAFT is always allowed: nodes compose it for their own use."""
 
 
 def described(road: str) -> list[tuple[str, str]]:
@@ -62,11 +75,12 @@ def test_a_command_takes_the_road_that_is_described(fleet: Fleet, road: str) -> 
         position = called.index(step, position) + 1
 
 
-@pytest.mark.parametrize("file", ON_THE_ROAD)
-def test_nothing_on_the_road_goes_by_the_name_of_a_command(file: str) -> None:
+@pytest.mark.parametrize("file", FILES)
+def test_nothing_in_node_or_shard_goes_by_the_name_of_a_command(file: str) -> None:
     """What is special about one is declared with it."""
     names = {name for command in TABLE for name in (command.name, *(sub.name for sub in command.subcommands.values()))}
-    tree = ast.parse((Path(redraft.__file__).parent / file).read_text())
+    tree = ast.parse((PACKAGE / file).read_text())
     words = [node.value for node in ast.walk(tree) if isinstance(node, ast.Constant)]
     texts = [word.decode("latin-1") if isinstance(word, bytes) else word for word in words]
-    assert [text for text in texts if isinstance(text, str) and text.lower() in names] == []
+    found = {text.lower() for text in texts if isinstance(text, str)} & names
+    assert {name for name in found if not name.startswith("redraft")} == set(ALLOWED_NAMES.get(file, "").split())

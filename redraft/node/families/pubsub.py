@@ -81,6 +81,7 @@ _publishing(
 _publishing(
     "SPUBLISH", 3, since="7.0.0", summary="Send a message to all who listen to a shard channel",
     syntax="shardchannel message", keys=(1, 1, 1), access="not_key",
+    traits="in_place pauses_with_writes to_shard_channel",
     complexity="O(N) where N is the number of clients subscribed to the receiving shard channel.",
 )(_publish(SHARD))  # fmt: skip
 

@@ -34,7 +34,7 @@ def eval_run(trial: Trial, argvs: list[list[bytes]], *, by_sha: bool = False) ->
 
 @_call(
     "EVAL", -3, CALLED, since="2.6.0", summary="Run a Lua script", syntax="script numkeys [key...] [arg...]",
-    access=f"RW access update:{KEYS}RW and UPDATE", traits="tried", run=eval_run,
+    access=f"RW access update:{KEYS}RW and UPDATE", traits="tried carries_script", run=eval_run,
 )  # fmt: skip
 def eval_(trial: Trial, argv: list[bytes]) -> Any:
     return trial.surroundings.write(trial, argv, by_sha=False)
@@ -42,7 +42,7 @@ def eval_(trial: Trial, argv: list[bytes]) -> Any:
 
 @_call(
     "EVALSHA", -3, CALLED, since="2.6.0", summary="Run a Lua script that was sent before, by its SHA-1",
-    syntax="sha1 numkeys [key...] [arg...]", access="RW access update", traits="tried",
+    syntax="sha1 numkeys [key...] [arg...]", access="RW access update", traits="tried names_script",
     run=partial(eval_run, by_sha=True),
 )  # fmt: skip
 def evalsha(trial: Trial, argv: list[bytes]) -> Any:
@@ -51,14 +51,15 @@ def evalsha(trial: Trial, argv: list[bytes]) -> Any:
 
 @_call(
     "EVAL_RO", -3, f"readonly {CALLED}", since="7.0.0", summary="Run a Lua script that only reads",
-    syntax="script numkeys [key...] [arg...]", access=f"RO access:{KEYS}RO and ACCESS", traits="walks_keys",
+    syntax="script numkeys [key...] [arg...]", access=f"RO access:{KEYS}RO and ACCESS",
+    traits="walks_keys carries_script",
 )  # fmt: skip
 def eval_ro(context: Context, argv: list[bytes]) -> Any:
     return context.scripts.read(context, argv, by_sha=False)
 
 
 @_call(
-    "EVALSHA_RO", -3, f"readonly {CALLED}", since="7.0.0", traits="walks_keys",
+    "EVALSHA_RO", -3, f"readonly {CALLED}", since="7.0.0", traits="walks_keys names_script",
     summary="Run a Lua script that only reads and was sent before, by its SHA-1",
     syntax="sha1 numkeys [key...] [arg...]", access="RO access",
 )  # fmt: skip

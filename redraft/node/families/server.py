@@ -24,7 +24,7 @@ _SAVE_IN_PROGRESS = "ERR Background save already in progress"
 
 @command(
     "TIME", 1, "loading stale fast", group="server", since="2.6.0", summary="Tell the time of the state: seconds, µs",
-    tips=("nondeterministic_output",),
+    tips=("nondeterministic_output",), traits="tells_time",
 )  # fmt: skip
 def time(context: SessionContext, argv: list[bytes]) -> Any:
     now_us = context.node.state_us()
@@ -79,7 +79,7 @@ def lastsave(context: SessionContext, argv: list[bytes]) -> Any:
     "SHUTDOWN", -1, "admin noscript loading stale no_multi allow_busy", group="server", since="1.0.0",
     summary="Stop the node; with NOSAVE the next start replays the log instead of reading a fresh image",
     complexity="O(N) where N is the number of changed keys",
-    syntax="[NOSAVE|SAVE] [NOW]^7.0.0 [FORCE]^7.0.0 [ABORT]^7.0.0", traits="after_replies",
+    syntax="[NOSAVE|SAVE] [NOW]^7.0.0 [FORCE]^7.0.0 [ABORT]^7.0.0", traits="after_replies saves_first",
 )  # fmt: skip
 def shutdown(context: SessionContext, argv: list[bytes]) -> Any:
     words = [word.lower() for word in argv[1:]]
