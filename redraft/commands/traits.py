@@ -21,6 +21,7 @@ DURING_PAUSE = "during_pause"
 PAUSES_WITH_WRITES = "pauses_with_writes"
 WALKS_KEYS = "walks_keys"
 WALKS_VALUES = "walks_values"
+PUBLISHES = "publishes"
 URGENT = "urgent"
 NAMES_WAITER = "names_waiter"
 BY_NODE = "by_node"
@@ -38,6 +39,12 @@ NO_LOOKUP = "no_lookup"
 ALWAYS_ANSWERS = "always_answers"
 TELLS_OF_DATA = "tells_of_data"
 NULL_TELLS = "null_tells"
+CARRIES_SCRIPT = "carries_script"
+NAMES_SCRIPT = "names_script"
+SAVES_FIRST = "saves_first"
+TELLS_TIME = "tells_time"
+BLOCKS_BY_OPTION = "blocks_by_option"
+TO_SHARD_CHANNEL = "to_shard_channel"
 
 TRAITS = {
     NEEDS_KEYS: "A write that changes nothing where none of its keys is there: then it is executed as a read, and costs"
@@ -62,6 +69,7 @@ TRAITS = {
     WALKS_KEYS: "A read that looks at keys which it does not name, and passes by those that are due.",
     WALKS_VALUES: "A write that may go through all that its keys hold, so that its last calls say nothing about how"
     " long the next one takes.",
+    PUBLISHES: "It sends a message to the channel that its first argument names.",
     URGENT: "A word of the log that clients wait for: it is proposed at once, without waiting for other writes.",
     BY_NODE: "The node executes it though it writes: what it writes, the node asks for itself, as a client.",
     WHILE_SUBSCRIBED: "A client that listens to channels by RESP2 may call it: it can tell the replies from messages.",
@@ -80,5 +88,11 @@ TRAITS = {
     TELLS_OF_DATA: "It concerns the node, and tells of its data: these must have what its session has written.",
     NULL_TELLS: "A read that answers null only where its one key is not there.",
     NAMES_WAITER: "A word of the log: it names the wait of the command behind it.",
+    CARRIES_SCRIPT: "Its first argument is the source of a script.",
+    NAMES_SCRIPT: "Its first argument is the SHA-1 of a script.",
+    SAVES_FIRST: "It saves unless it has the option NOSAVE, so only that form is allowed while a script is busy.",
+    TELLS_TIME: "It answers with the time, which stands still while a script runs.",
+    BLOCKS_BY_OPTION: "It blocks only with the option BLOCK, which scripts may not use.",
+    TO_SHARD_CHANNEL: "It publishes to a shard channel, which no pattern matches.",
 }
 """Every trait, and what it means."""

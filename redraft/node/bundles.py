@@ -7,7 +7,7 @@ without a client, for which the leader keeps a guest as for any other; and its a
 
 Whoever shares a bundle waits for all of it, so only short runs of commands that take about the same time are put into
 one. Where a bundle cannot be sent at once, or is refused, its clients' writes go on as requests of their own
-(`forwarding`): only there is known what becomes of a client that has nobody to ask.
+(`forwarding`): only that module handles clients that have no leader to ask.
 
 Invariants (`check`): a session is in one bundle at most, and blocked meanwhile; a carrier has one bundle at a time.
 """
@@ -32,11 +32,11 @@ MOST_SHARE_BYTES = 4 << 10
 """A client that sends more at once has a request of its own."""
 MOST_BYTES = 256 << 10
 """A bundle takes no more writes than this."""
-WAITS = Blocked("leader")
+IN_BUNDLE = Blocked("leader")
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     desk: Desk
     shard: Shard
@@ -58,7 +58,7 @@ class Bundles:
 
     def take(self, session: Session, command: Command, commands: list[list[bytes]], packed: bytes) -> None:
         """Have the leader execute a run of writes; their session does nothing else until they are answered."""
-        session.blocked = WAITS
+        session.blocked = IN_BUNDLE
         key = (command, session.database, session.protocol)
         if key in self.gathered:
             self.gathered[key].append((session, commands, packed))
@@ -66,7 +66,7 @@ class Bundles:
             self.gathered[key] = [(session, commands, packed)]
 
     def begin_again(self) -> None:
-        """Slots are other shards' now: what was gathered is looked at anew, each client's by itself (`forwarding`)."""
+        """Slots have moved: route the gathered writes again, each client's separately (`forwarding`)."""
         gathered, self.gathered = self.gathered, {}
         for shares in gathered.values():
             self._part(shares, NOBODY)
@@ -95,7 +95,7 @@ class Bundles:
 
     def _new_carrier(self) -> Session:
         carrier = Session(self._node.desk.new_id(), "", "", RequestParser(Limits()), self._node.steady_ms)
-        carrier.blocked = WAITS
+        carrier.blocked = IN_BUNDLE
         return carrier
 
     def part(self, request: ForwardedRequest) -> None:
@@ -137,5 +137,5 @@ class Bundles:
         """Assert the invariants."""
         sessions = [session for shares in self.gathered.values() for session, _, _ in shares]
         assert len(sessions) == len(set(sessions))
-        assert all(session.blocked is WAITS or session.closed for session in sessions)
+        assert all(session.blocked is IN_BUNDLE or session.closed for session in sessions)
         assert len(self._free) == len(set(self._free))

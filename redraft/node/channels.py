@@ -19,6 +19,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from redraft.commands.command import Command
+from redraft.commands.traits import TO_SHARD_CHANNEL
 from redraft.glob import Matcher, matcher
 from redraft.node.message_order import Host, MessageOrder
 from redraft.node.peers import Published
@@ -28,6 +30,11 @@ from redraft.resp.reply import Push
 
 if TYPE_CHECKING:
     from redraft.node.session import Session
+
+
+def kind_of(command: Command) -> ChannelKind:
+    """The kind of channel that a command publishes to."""
+    return SHARD if TO_SHARD_CHANNEL in command.traits else NAMED
 
 
 class Channels:
@@ -44,7 +51,7 @@ class Channels:
     # Listening.
 
     def subscribe(self, session: Session, kind: ChannelKind, names: Iterable[bytes]) -> list[Push]:
-        """Have a session listen to channels; what it is told of each."""
+        """Subscribe a session to channels. Returns the confirmation for each."""
         subscriptions = session.subscriptions or Subscriptions()
         session.subscriptions = subscriptions
         listeners = self._listeners[kind]
@@ -59,7 +66,8 @@ class Channels:
         return told
 
     def unsubscribe(self, session: Session, kind: ChannelKind, names: list[bytes]) -> list[Push]:
-        """Have a session listen no more to these channels, or, without any, to all of the kind; what it is told."""
+        """Unsubscribe a session from these channels, or from all of the kind if none is named. Returns the
+        confirmations."""
         subscriptions = session.subscriptions or Subscriptions()
         held = subscriptions.by_kind[kind]
         told = []
@@ -93,7 +101,7 @@ class Channels:
     # Publishing.
 
     def publish(self, kind: ChannelKind, channel: bytes, message: bytes, *, by_proxy: bool) -> int:
-        """Bring a message to all who listen, at every node; how many subscriptions of this node got it."""
+        """Deliver a message to the subscribers at every node. Returns how many subscriptions at this node got it."""
         published = self.order.stamp(channel, message, sharded=kind is SHARD, by_proxy=by_proxy)
         self._node.peers.publish(published)
         if self.order.hold_own(published):

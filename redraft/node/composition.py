@@ -33,6 +33,7 @@ from redraft.node.crowd import Crowd
 from redraft.node.desk import Desk
 from redraft.node.disk_watch import DiskWatch
 from redraft.node.door import Door
+from redraft.node.durability_waits import DurabilityWaits
 from redraft.node.evictor import Evictor
 from redraft.node.exec import Exec
 from redraft.node.flusher import Flusher, ShardStorage
@@ -73,7 +74,6 @@ from redraft.node.splitting import Splitting
 from redraft.node.stopping import Stopping
 from redraft.node.switch import Switch
 from redraft.node.turns import Turns
-from redraft.node.waits import Waits
 from redraft.node.watches import Watches
 from redraft.raft.config import RaftConfig
 from redraft.raft.log import LogStorage
@@ -86,7 +86,7 @@ from redraft.values.thresholds import Thresholds
 log = logging.getLogger("redraft.node")
 
 NOTHING = Ownership(())
-"""What a shard owns that was added to the cluster."""
+"""The slots that a newly added shard owns."""
 TABLE_STEPS = 3
 """A node that is alone founds its table, announces what its version knows, and may use it: before its first client
 comes, who would be refused what is newer than the first version."""
@@ -96,7 +96,7 @@ class Stored(NamedTuple):
     """What a machine has of a shard."""
 
     loaded: tuple[Keyspace, AppliedPoint]
-    """What the image holds, and what it is of."""
+    """The keyspace in the image, and the point in the log that it reflects."""
     storage: ShardStorage
 
 
@@ -293,13 +293,13 @@ def _add_shard(node: Side, shard: Shard, storage: ShardStorage) -> None:
     node.watches = Watches(shard.keyspace, node.table)
     node.blocking = Blocking(node)
     node.flusher = Flusher(node, shard, storage)
-    node.waits = Waits(node.desk, node.clock, shard.raft)
+    node.durability_waits = DurabilityWaits(node.desk, node.clock, shard.raft)
     node.desk.on_close.insert(0, node.forwarding.forget_guest)
     shard.executor.on_slow = node.observer.on_slow
     node.scripts = Scripts(node, node.busy)
     node.scripts.follow(shard)
     leadership = node.leadership
-    owing = node.replica, node.blocking, node.forwarding, node.watches, node.reads, node.waits, node.guests
+    owing = node.replica, node.blocking, node.forwarding, node.watches, node.reads, node.durability_waits, node.guests
     leadership.on_lost = [part.on_leadership_lost for part in (*owing, node.evictor)]
     leadership.on_lost_by = [node.forwarding.on_leader_lost, node.reads.on_lost]
     leadership.on_won = [node.clocks.lead, node.blocking.clear]
@@ -319,7 +319,7 @@ def _add_config(node: Node, config: ConfigGroup) -> None:
 
 
 def _follow_settings(node: Node) -> None:
-    """Have those hear of a setting's change whom it concerns."""
+    """Subscribe the node's parts to changes of the settings that concern them."""
     settings = node.settings
     followers: dict[Callable[[], None], tuple[str, ...]] = {
         node.observer.refresh_slow: ("slowlog-log-slower-than", "latency-monitor-threshold"),
@@ -336,7 +336,7 @@ def _follow_settings(node: Node) -> None:
 
 
 def _follow_settings_of_side(side: Side) -> None:
-    """The same for the parts of one side."""
+    """Subscribe the parts of one side to changes of the settings that concern them."""
     followers: dict[Callable[[], None], tuple[str, ...]] = {
         side.leadership.follow_thresholds: tuple(name.replace("_", "-") for name in Thresholds.__struct_fields__),
         side.room.look: ("maxmemory", "maxmemory-policy"),
@@ -373,7 +373,7 @@ def begin_to_serve(node: Node, persist: Callable[[list[Persist]], None]) -> None
     """Replay what the logs hold, and take commands. `persist` makes durable what it is given."""
 
     def settle() -> None:
-        while persists := node.collect():
+        while persists := node.drive_raft():
             persist(persists)
             node.on_persisted(persists)
 

@@ -27,17 +27,17 @@ Reading = tuple[Session, list[list[bytes]], Command | None]
 """What a session has sent; and the command that all of it calls, where that is known."""
 Kind = tuple[Command, int, int]
 """What is executed in one go: a command, the database and the protocol."""
-WAITS = Blocked("leader")
+IN_CROWD = Blocked("leader")
 
 
 class Alone(Protocol):
-    """Whoever executes what each session has sent by itself."""
+    """Executes each session's reads separately."""
 
     def execute_alone(self, reads: list[Reading], permission: Permission | None) -> None: ...
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     desk: Desk
     leadership: Leadership
@@ -56,36 +56,36 @@ class Crowd:
 
     def __init__(self, node: Host) -> None:
         self._node = node
-        self.waiting: dict[Kind, list[Reading]] = {}
-        """Those that this node executes by its own right before the tick is over."""
+        self.gathered: dict[Kind, list[Reading]] = {}
+        """The reads that this node executes as the leader before the tick ends."""
 
     def take(self, session: Session, commands: list[list[bytes]], command: Command) -> None:
         """This node serves: execute reads before the tick is over, with those of others."""
-        session.blocked = WAITS
+        session.blocked = IN_CROWD
         kind = (command, session.database, session.protocol)
-        if kind in self.waiting:
-            self.waiting[kind].append((session, commands, command))
+        if kind in self.gathered:
+            self.gathered[kind].append((session, commands, command))
         else:
             self._node.visit()
-            self.waiting[kind] = [(session, commands, command)]
+            self.gathered[kind] = [(session, commands, command)]
 
     def execute(self) -> None:
         """Execute what was taken."""
         node = self._node
-        waiting, self.waiting = self.waiting, {}
+        gathered, self.gathered = self.gathered, {}
         node.desk.is_crowded = False
         permission = node.leadership.permission()
         together = permission is not None and node.plain
-        for kind, alike in waiting.items():
+        for kind, alike in gathered.items():
             node.reads.execute_alone(self._execute_kind(kind, alike) if together else alike, permission)
 
     def give_up(self) -> list[Reading]:
-        """What was taken and is not executed: it is not this shard's any more."""
-        waiting, self.waiting = self.waiting, {}
-        return [each for alike in waiting.values() for each in alike]
+        """Remove and return the gathered reads, since their slots may have left this shard."""
+        gathered, self.gathered = self.gathered, {}
+        return [each for alike in gathered.values() for each in alike]
 
     def execute_alike(self, reads: Iterable[Reading]) -> list[Reading]:
-        """Execute reads, each kind in one go; what is left are those that are to be executed alone."""
+        """Execute reads, each kind in one go. Returns those that must be executed separately."""
         left: list[Reading] = []
         kinds: dict[Kind, list[Reading]] = {}
         for reading in reads:
@@ -99,7 +99,7 @@ class Crowd:
         return left
 
     def _execute_kind(self, kind: Kind, alike: list[Reading]) -> list[Reading]:
-        """Execute what many sessions have sent of one kind; what cannot be executed so is left."""
+        """Execute the reads of one kind from many sessions. Returns those that cannot be executed together."""
         command, database, protocol = kind
         shard, answer = self._node.shard, self._node.desk.answer
         left = [each for each in alike if not each[0].plain or each[0].segments]
@@ -122,6 +122,6 @@ class Crowd:
 
     def check(self) -> None:
         """Assert the invariant."""
-        sessions = [session for alike in self.waiting.values() for session, _, _ in alike]
+        sessions = [session for alike in self.gathered.values() for session, _, _ in alike]
         assert len(sessions) == len(set(sessions))
-        assert all(session.blocked is WAITS or session.closed for session in sessions)
+        assert all(session.blocked is IN_CROWD or session.closed for session in sessions)

@@ -6,12 +6,13 @@ with one vote that is given twice and one log that is acknowledged twice. Each p
 starts; of two lives of one node the one that has the place here keeps it while it is heard, and the other is told to
 stop.
 
-Who is heard cannot be told from its connection, which may outlast its machine, nor from what arrives, which may have
-been on its way for long. So nodes send each other *beats*, twice a second, and echo them at once: an echo proves that
-its sender was there after the beat had left. Who comes while another life has a link waits until that one has echoed a
-beat of long enough after that: then both are there at once, and it is refused. Or until it has echoed nothing for long
-enough: then it is not there. The latter is counted in this node's own ticks: after a pause, what was sent meanwhile has
-not been read yet. A node that was started again has broken its connections, and does not wait.
+Whether a node is alive cannot be told from its connection, which may outlast its machine, nor from what arrives, which
+may have been on its way for long. So nodes send each other *beats*, twice a second, and echo them at once: an echo
+proves that its sender was there after the beat had left. A process that arrives while another life has a link waits
+until that one has echoed a beat sent long enough after the arrival: then both are there at once, and it is refused. Or
+until it has echoed nothing for long enough: then it is not there. The latter is counted in this node's own ticks: after
+a pause, what was sent meanwhile has not been read yet. A node that was started again has broken its connections, and
+does not wait.
 
 Nodes also tell each other which lives they hear, so that two copies which are heard by different nodes (the network is
 cut between some, or it was when the second started) are found out as soon as those hear each other. Then the life that
@@ -20,7 +21,7 @@ more nodes hear stays, and of two that as many hear one of them, the same for al
 What is left out: a copy that sees nobody who sees the first one. It cannot be told from a node that was started again,
 and a node alone cannot know of its copies at all.
 
-Invariant: who waits here is a session that is blocked, and has no link yet.
+Invariant: a session that waits here is blocked, and has no link yet.
 """
 
 from __future__ import annotations
@@ -61,12 +62,12 @@ SILENCE_MS = 2000
 ELSEWHERE_MS = FRESH_NS // 1_000_000 + HEARD_MS
 """What other nodes say about a process counts only if they say it so long after its rival has come."""
 BEAT_MS = 450
-"""Between two beats."""
+"""The interval between two beats."""
 BEATS_KEPT = 32
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     clock: Clock
     cluster: Cluster
@@ -85,7 +86,7 @@ class Host(Protocol):
     def incoming(self) -> Receiver: ...
 
 
-class _Waiting(NamedTuple):
+class _Contender(NamedTuple):
     """A process that has come while another one has the link of the same node."""
 
     session: Session
@@ -98,7 +99,7 @@ class _Said(NamedTuple):
 
     lives: dict[NodeId, str]
     at: int
-    """A tick before it was said."""
+    """A tick of this node that is known to precede the report."""
 
 
 class Door:
@@ -110,7 +111,7 @@ class Door:
         """What this node tells others about itself when they meet."""
         self.now = 0
         """The number of the present Raft tick."""
-        self._waiting: dict[_Waiting, None] = {}
+        self._contenders: dict[_Contender, None] = {}
         self._said: dict[NodeId, _Said] = {}
         """What each node with a link to here has said, by its id."""
         self._first_beat = int(node.run_id[:10], 16) + 1
@@ -120,10 +121,10 @@ class Door:
         self._beat_due = 0
         self._told_of_foreign = False
         self._silent: set[NodeId] = set()
-        """Nodes that have a link to here, and over which nothing proves that they are there."""
+        """The nodes that have a link to this one but show no sign of life on it."""
 
     def foreign(self, session: Session, cluster_id: bytes) -> None:
-        """A node of another cluster takes this one for a member of its own: that is said once."""
+        """Log, once, that a node of another cluster takes this one for a member."""
         if not self._told_of_foreign:
             self._told_of_foreign = True
             log.warning(
@@ -133,7 +134,7 @@ class Door:
             )  # fmt: skip
 
     def on_proof(self, session: Session, hello: Hello, incarnation: str, purpose: bytes, address: str) -> Any:
-        """A node has proved who it is: let it in, or not; the reply. Raises CommandError, OldCopyError."""
+        """Admit or refuse a node that has proved its identity. Returns the reply. Raises CommandError, OldCopyError."""
         node, peer = self._node, hello.sender
         node.members.check_age(peer)
         if node.members.is_stranger(peer):
@@ -154,12 +155,12 @@ class Door:
             return OK
         if purpose != b"FRAMES":
             raise CommandError(f"{REFUSED}it wants to send something unknown")
-        waiting = _Waiting(session, IncomingLink(node, peer, life, hello.at, hello.at_ns), address)
+        contender = _Contender(session, IncomingLink(node, peer, life, hello.at, hello.at_ns), address)
         if self._rival(peer, life) is not None or self._elsewhere(peer, life):
-            self._waiting[waiting] = None
-            node.desk.block(session, Blocked("peer", on_cancel=lambda: self._forget(waiting)))
+            self._contenders[contender] = None
+            node.desk.block(session, Blocked("peer", on_cancel=lambda: self._forget(contender)))
             return NO_REPLY
-        self._let_in(waiting)
+        self._let_in(contender)
         return OK
 
     def another_is_here(self, peer: NodeId, life: str) -> str:
@@ -201,15 +202,15 @@ class Door:
         """Whether another process of the same node is to stay, and this one is not."""
         return any(self._rank(peer, other) > self._rank(peer, life) for other in others)
 
-    def _let_in(self, waiting: _Waiting) -> None:
-        self._node.members.heard[waiting.link.peer] = waiting.address
-        self._node.founding.on_let_in(waiting.link.peer)
-        waiting.link.silent_from = self.now
-        self._node.incoming.accept(waiting.session, waiting.link)
+    def _let_in(self, contender: _Contender) -> None:
+        self._node.members.announced_addresses[contender.link.peer] = contender.address
+        self._node.founding.on_let_in(contender.link.peer)
+        contender.link.silent_from = self.now
+        self._node.incoming.accept(contender.session, contender.link)
         self._beat()
 
-    def _forget(self, waiting: _Waiting) -> None:
-        self._waiting.pop(waiting, None)
+    def _forget(self, contender: _Contender) -> None:
+        self._contenders.pop(contender, None)
 
     def _outcast(self, session: Session, reason: str) -> CommandError:
         self._node.often.warning(log, session.host, "the node at %s is refused: %s", session.address, reason)
@@ -241,13 +242,13 @@ class Door:
     # As things happen.
 
     def skip_ticks(self, ticks: int) -> None:
-        """So many Raft ticks have passed in which nothing was due (`ticks_to_due`)."""
+        """Count Raft ticks that were skipped because nothing was due (`ticks_to_due`)."""
         self.now += ticks
 
     def ticks_to_due(self) -> int:
         """Which Raft tick from now on is the next that must be taken: the one after the next beat is due, since it will
         mostly have left by then with something else; unless somebody waits."""
-        return 1 if self._waiting else max(1, self._beat_due + 1 - self.now)
+        return 1 if self._contenders else max(1, self._beat_due + 1 - self.now)
 
     def tick(self) -> None:
         """A Raft tick."""
@@ -269,8 +270,8 @@ class Door:
         self.step()
 
     def _listen(self, peer: NodeId, link: IncomingLink) -> None:
-        """See whether a node has become silent, or is not any more; for people, so a pulse is no excuse. (An older
-        version echoes nothing.)"""
+        """Update which nodes are silent. This is shown to operators, so a pulse is no excuse. (Older versions echo
+        nothing.)"""
         silent = bool(link.life) and self.now - max(link.alive_at, link.since) >= self._ticks(SILENCE_MS)
         if silent == (peer in self._silent):
             return
@@ -303,7 +304,7 @@ class Door:
             # Of itself it cannot know.
             lives = {peer: life for peer, life in frame.lives.items() if peer != sender}
             self._said[sender] = _Said(lives, link.alive_at)
-        if self._waiting:
+        if self._contenders:
             self.step()
 
     def on_lost(self, peer: NodeId) -> None:
@@ -314,33 +315,32 @@ class Door:
         self.step()
 
     def _proven(self, peer: NodeId, life: str, since: int) -> list[_Said]:
-        """What was said by those that hear another life of a node, which was there at the same time: after a tick in
-        which this one was."""
+        """The reports of nodes that heard another life of a node after a tick in which this life was running too."""
         return [said for said in self._elsewhere(peer, life).values() if said.at - since >= self._ticks(ELSEWHERE_MS)]
 
     def step(self) -> None:
         """Let in or refuse those that wait, if what was heard or the time that has passed decides it."""
-        for waiting in list(self._waiting):
-            if waiting not in self._waiting:
+        for contender in list(self._contenders):
+            if contender not in self._contenders:
                 continue  # what was done for another has let it in
-            peer, link = waiting.link.peer, waiting.link
+            peer, link = contender.link.peer, contender.link
             rival = self._rival(peer, link.life)
             if rival is None and not self._elsewhere(peer, link.life):
-                self._open(waiting)
+                self._open(contender)
                 continue
             lives = [said.lives[peer] for said in self._proven(peer, link.life, link.since)]
             if rival is not None and rival.alive_at - link.since >= self._ticks(HEARD_MS):
                 lives.append(rival.life)
             if self._is_outranked(peer, link.life, lives):
-                self._forget(waiting)
-                self._node.desk.unblock(waiting.session, self._twice(waiting.session, peer))
+                self._forget(contender)
+                self._node.desk.unblock(contender.session, self._twice(contender.session, peer))
             elif lives:
-                self._open(waiting)
+                self._open(contender)
 
-    def _open(self, waiting: _Waiting) -> None:
-        self._forget(waiting)
-        self._let_in(waiting)
-        self._node.desk.unblock(waiting.session, OK)
+    def _open(self, contender: _Contender) -> None:
+        self._forget(contender)
+        self._let_in(contender)
+        self._node.desk.unblock(contender.session, OK)
 
     def _twice(self, session: Session, peer: NodeId) -> CommandError:
         return self._outcast(

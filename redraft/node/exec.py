@@ -16,14 +16,13 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.traits import IN_PLACE
 from redraft.errors import CommandError
 from redraft.keyspace.waiters import Place
-from redraft.node.channels import Channels
+from redraft.node.channels import Channels, kind_of
 from redraft.node.forwarded import ForwardedRequest, Forwards
 from redraft.node.observer import Observer
 from redraft.node.permission import Permission, stale
 from redraft.node.resolver import Resolver, Where
 from redraft.node.session import NO_REPLY, Session
 from redraft.node.split import Queued, Split
-from redraft.node.subscriptions import NAMED, SHARD
 from redraft.node.watches import Watches
 from redraft.resp.reply import NIL_ARRAY
 from redraft.settings import Settings
@@ -33,7 +32,7 @@ from redraft.slots import key_slot
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     channels: Channels
     observer: Observer
@@ -52,7 +51,7 @@ class Host(Protocol):
 
 
 class Steps(Protocol):
-    """What is asked of the router, for single commands."""
+    """What this module needs from the router, for single commands."""
 
     def session_reply(
         self,
@@ -77,7 +76,8 @@ class Exec:
         self._router = router
 
     def execute(self, session: Session, permission: Permission | None) -> Any:
-        """EXEC: make a transaction of what the session queued; its reply, or NO_REPLY when a batch will bring it."""
+        """EXEC: make a transaction of what the session queued. Returns its reply, or NO_REPLY when a batch will bring
+        it."""
         host = self._host
         queued = session.multi
         if queued is None:
@@ -124,20 +124,20 @@ class Exec:
         host.forwarding.forward(request)
 
     def own_replies(self, session: Session, split: Split) -> list[Any]:
-        """The leader has executed its share of a transaction. Execute what concerns the session and this node; the
-        replies to that."""
+        """The leader has executed its share of a transaction. Execute what concerns the session and this node, and
+        return those replies."""
         replies: list[Any] = []
         for position, (command, argv) in enumerate(split.queued):
             if command.needs_leader:
                 self._host.observer.elsewhere.on_turn(session, command, argv)
             elif position in split.sent_along:
-                replies.append(self._host.channels.audience(SHARD if command.name == "spublish" else NAMED, argv[1]))
+                replies.append(self._host.channels.audience(kind_of(command), argv[1]))
             else:
                 replies.append(self._step_reply(session, command, argv, None))
         return replies
 
     def _step_reply(self, session: Session, command: Command, argv: list[bytes], permission: Permission | None) -> Any:
-        """Run a session command that is a step of a transaction; its reply."""
+        """Run a session command that is a step of a transaction. Returns its reply."""
         reply = self._router.session_reply(session, command, argv, permission, in_transaction=True)
         return None if reply is NO_REPLY else reply
 

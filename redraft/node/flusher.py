@@ -49,13 +49,13 @@ SLICE_UNITS = 64
 
 
 class HasDisk(Protocol):
-    """Who looks at this node's disk."""
+    """Monitors the free space on this node's disk."""
 
     is_full: bool
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     clock: Clock
     jobs: Jobs
@@ -91,7 +91,7 @@ class ShardStorage(Protocol):
     """What a node needs of the disk beside Raft's log; implemented by the storage floor."""
 
     def load(self) -> tuple[Keyspace, AppliedPoint]:
-        """What the image holds, and what it is of. Raises DamagedDataError."""
+        """The keyspace in the image, and the point in the log that it reflects. Raises DamagedDataError."""
 
     def writer(self) -> ImageWriter:
         """Begin to write a flush."""
@@ -107,10 +107,10 @@ class ShardStorage(Protocol):
 
     def install(self, meta: SnapshotMeta) -> tuple[Keyspace, AppliedPoint]:
         """Make the snapshot of `meta`, which was prepared, the image, and begin the log anew after it: durable, and
-        whole or not at all, whenever the power fails. What it holds."""
+        whole or not at all, whenever the power fails. Returns its contents."""
 
     def clear(self) -> None:
-        """Let go of the image and of the log: as durable, and as whole."""
+        """Delete the image and the log, durably and atomically."""
 
 
 class Phase(enum.Enum):
@@ -132,8 +132,8 @@ class Flusher:
         self.writer: ImageWriter | None = None
         self._point: FlushPoint | None = None
         self._wanted = False
-        self._waiting: list[Callable[[], None]] = []
-        self._waiting_for_next: list[Callable[[], None]] = []
+        self._after_flush: list[Callable[[], None]] = []
+        self._after_next_flush: list[Callable[[], None]] = []
         self.needed_behind: dict[NodeId, Index] = {}
         """Nodes that are being sent a snapshot of an index, and will need the log after it."""
         self.last_flush_ms = node.now_ms
@@ -144,7 +144,7 @@ class Flusher:
         self._digests = 0
         """Digests that are being computed."""
         self._damage: DamagedDataError | None = None
-        """What the flush that was being finished has found."""
+        """The damage that was found while the flush was being finished."""
         self.makes_anew = False
         """Whether the image is damaged, and the next flush makes a new one."""
         self._is_new = False
@@ -153,7 +153,7 @@ class Flusher:
     def request(self, on_done: Callable[[], None] | None = None) -> None:
         """Flush all that is applied by now; `on_done` is called when it is durable."""
         if on_done is not None:
-            (self._waiting if self.phase is Phase.IDLE else self._waiting_for_next).append(on_done)
+            (self._after_flush if self.phase is Phase.IDLE else self._after_next_flush).append(on_done)
         self._wanted = True
 
     def lasts_s(self) -> int:
@@ -175,17 +175,17 @@ class Flusher:
             except DamagedDataError as error:
                 found.append(error)
 
-        def computed() -> None:
+        def on_computed() -> None:
             self._digests -= 1
             if isinstance(found[0], DamagedDataError):
-                self.image_is_damaged(found[0])
+                self.on_image_damaged(found[0])
                 self.digest(on_done)
             else:
                 on_done(found[0])
 
-        self._node.jobs.add(run, computed)
+        self._node.jobs.add(run, on_computed)
 
-    def image_is_damaged(self, error: DamagedDataError) -> None:
+    def on_image_damaged(self, error: DamagedDataError) -> None:
         """Reading or changing the image has found that it is damaged: make a new one of what is in memory."""
         if self.makes_anew:
             return
@@ -221,7 +221,7 @@ class Flusher:
         return wanted or self.phase is Phase.WRITING or bool(self._shard.keyspace.graveyard)
 
     def is_worthwhile(self) -> bool:
-        """Whether the next start is spared more than a few entries without keys by a flush."""
+        """Whether a flush would save the next start more than replaying a few entries without keys."""
         shard = self._shard
         has_more = shard.applied.index - shard.flushed > FEW_ENTRIES or shard.keyspace.dirty_keys()
         return bool(has_more) or self.makes_anew or self.active()
@@ -255,9 +255,9 @@ class Flusher:
             self.writer.abort()
             self.phase = Phase.IDLE
             self.writer = self._point = None
-            self._waiting += self._waiting_for_next  # the next flush holds all that they wait for
-            self._waiting_for_next = []
-            self._wanted = bool(self._waiting)
+            self._after_flush += self._after_next_flush  # the next flush holds all that they wait for
+            self._after_next_flush = []
+            self._wanted = bool(self._after_flush)
 
     def _finish_writing(self) -> None:
         while self._shard.flush is not None and self.phase is Phase.WRITING:
@@ -286,7 +286,7 @@ class Flusher:
                 self.writer = self._storage.writer()
             except DamagedDataError as error:
                 # It rested, and is damaged since: it cannot be opened again.
-                self.image_is_damaged(error)
+                self.on_image_damaged(error)
                 return
         self._point = self._shard.begin_flush(self.writer)
         self.phase = Phase.WRITING
@@ -314,9 +314,9 @@ class Flusher:
             except DamagedDataError as error:
                 self._damage = error
 
-        self._node.jobs.add(finish, self._finished)
+        self._node.jobs.add(finish, self._on_finished)
 
-    def _finished(self) -> None:
+    def _on_finished(self) -> None:
         point = self._point
         assert point is not None
         damage, self._damage = self._damage, None
@@ -324,7 +324,7 @@ class Flusher:
             raise damage
         if damage is not None:
             self.phase = Phase.IDLE
-            self.image_is_damaged(damage)
+            self.on_image_damaged(damage)
         if self.makes_anew and not self._is_new:
             # What was finished is in the damaged image, or is not: it counts for nothing.
             self.phase = Phase.IDLE
@@ -345,10 +345,10 @@ class Flusher:
         log.debug("the image is of index %d now, after %d ms", point.applied.index, self.last_duration_ms)
         self.phase = Phase.IDLE
         self.writer = self._point = None
-        done = self._waiting
-        self._waiting = self._waiting_for_next
-        self._waiting_for_next = []
-        if self._waiting:
+        done = self._after_flush
+        self._after_flush = self._after_next_flush
+        self._after_next_flush = []
+        if self._after_flush:
             self._wanted = True
         for callback in done:
             callback()

@@ -36,7 +36,7 @@ LOOK_NS = 20_000_000
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     clock: Clock
     desk: Desk

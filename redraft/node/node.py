@@ -1,10 +1,10 @@
 """A node above its sockets: what a tick does, in order.
 
-Theory (design section 2). The server calls, at each wake-up: `begin_tick`; `receive` for every chunk of bytes that
-came in; then, as long as `collect` returns something to persist, persists it and calls `on_persisted`; then `end_tick`;
-and sends what stands in `outgoing`. A simulator does the same with time and disk of its own making. While a persist
-is under way in another thread the server skips `collect`, so writes gather into the next entry: group commit comes
-from nothing else.
+Theory (design section 2). The server calls, at each wake-up: `begin_tick`; `receive` for every chunk of bytes that came
+in; then, as long as `drive_raft` returns something to persist, persists it and calls `on_persisted`; then `end_tick`;
+and sends what stands in `outgoing`. A simulator does the same with time and disk of its own making. While a persist is
+under way in another thread the server skips `drive_raft`, so writes gather into the next entry: group commit comes from
+nothing else.
 
 Nothing here waits, reads a clock that was not handed in, or touches a file. What takes a disk's time is a *job*: the
 server runs it in a thread and calls its end back on the node's own thread.
@@ -21,12 +21,10 @@ from __future__ import annotations
 
 from random import Random
 
-from msgspec import structs
-
 from redraft.clock import Clock
 from redraft.commands.table import CommandTable
 from redraft.ids import FIRST_SHARD_GROUP, NodeId
-from redraft.node.clock_words import ClockWord, StateWord
+from redraft.node.clock_words import ClockWord, combine_words
 from redraft.node.replica import Persist
 from redraft.node.session import Session
 from redraft.node.side import Side
@@ -67,7 +65,7 @@ class Node(Side):
             self.state_ms = self.clocks.now_ns(now_ns) // 1_000_000
             if before_ms != (self.steady_ms, self.state_ms) or self.shard.raft.has_ready():
                 self.visit()
-            self._rest()
+            self.drop_idle_sides()
             for side in self.visited:
                 if side is not self:
                     self.tell_time(side)
@@ -80,17 +78,7 @@ class Node(Side):
                 side.replica.begin_tick()
         self.turns.go_on()
 
-    def _rest(self) -> None:
-        """Leave out sides from `visited` that have nothing left to do."""
-        visited = self.visited
-        self.visited = []
-        for side in visited:
-            side.is_visited = side.is_stirred or side.replica.is_busy()
-            side.is_stirred = False
-            if side.is_visited:
-                self.visited.append(side)
-
-    def collect(self, *, entries_first: bool = False) -> list[Persist]:
+    def drive_raft(self, *, entries_first: bool = False) -> list[Persist]:
         """Propose what was gathered, apply what is committed; returns what must be persisted next, if anything.
 
         To be called again after `on_persisted`, until it returns nothing. `entries_first`: where another node leads,
@@ -102,10 +90,10 @@ class Node(Side):
             return []
         self._hand_on()
         persists = []
-        if self.config.raft.has_ready() and (ready := self.changes.collect()) is not None:
+        if self.config.raft.has_ready() and (ready := self.changes.drive_raft()) is not None:
             persists.append(Persist(self.config.group, self.config.raft, ready))
         for side in self.visited:
-            if (ready := side.replica.collect(entries_first=entries_first)) is not None:
+            if (ready := side.replica.drive_raft(entries_first=entries_first)) is not None:
                 persists.append(Persist(side.shard.group, side.shard.raft, ready))
         if persists:
             self._persists_since_ns = self.clock.monotonic_ns()
@@ -114,7 +102,7 @@ class Node(Side):
     def _hand_on(self) -> None:
         """Execute, or pass on, what was gathered of many clients and what was held back."""
         for side in self.visited:
-            if side.crowd.waiting:
+            if side.crowd.gathered:
                 side.crowd.execute()
             if side.bundles.gathered:
                 side.bundles.send()
@@ -122,7 +110,7 @@ class Node(Side):
                 side.forwarding.step()
 
     def on_persisted(self, persists: list[Persist]) -> None:
-        """What `collect` returned is durable."""
+        """What `drive_raft` returned is durable."""
         for group, raft, ready in persists:
             self.peers.send_raft(group, ready.messages)
             raft.advance(ready)
@@ -132,8 +120,8 @@ class Node(Side):
                 side.replica.has_moved = True
 
     def speak(self) -> None:
-        """While what `collect` returned is still being made durable: say what does not wait for it. A node whose disk
-        hangs says no more, and is held for dead."""
+        """Send the Raft messages that need not wait for the persist under way. A node whose disk hangs stops sending
+        them, so that the others take it for dead."""
         if self.clock.monotonic_ns() - self._persists_since_ns >= self.settings.node_stall_timeout * 1_000_000:
             return
         self.peers.send_raft(self.config.group, self.config.raft.take_urgent())
@@ -154,7 +142,7 @@ class Node(Side):
             side.replica.end_tick(idle=idle)
 
     def has_rest(self) -> bool:
-        """Whether there is something for the next tick: commands, also half done, messages to others, or keys."""
+        """Whether work is left for the next tick: unfinished commands, published messages, or keys to move."""
         if self.desk.woken or self.desk.soon:
             return True
         return len(self.turns) > 0 or len(self.slices) > 0 or self.moving.is_held_up
@@ -192,7 +180,7 @@ class Node(Side):
                 side.on_raft_tick()
 
     def skip_raft_ticks(self, ticks: int) -> None:
-        """So many Raft ticks have passed in which nothing was due (`raft_clock`)."""
+        """Count Raft ticks that were skipped because nothing was due (`raft_clock`)."""
         self.resting.skip_ticks(ticks)
         self.door.skip_ticks(ticks)
         for raft in (self.config.raft, *(side.shard.raft for side in self.awake)):
@@ -218,12 +206,10 @@ class Node(Side):
 
     def _clock_word(self) -> ClockWord:
         """What this node's clocks show, with the times of all shards' states."""
-        words = [(side.shard.group, side.clocks.word()) for side in self.awake]
-        states = [StateWord(group, word.state_ms, word.epoch) for group, word in words[1:]]
-        return structs.replace(words[0][1], states=states)
+        return combine_words([(side.shard.group, side.clocks.word()) for side in self.awake])
 
     def on_link_opened(self, peer: NodeId) -> None:
-        """What is sent to a node leaves from now on."""
+        """The link to a node is open, so messages can be sent to it."""
         self.peers.open(peer, self.clock.now_ms())
         self.resting.on_link(peer)
         self.placing.on_link_opened(peer)

@@ -27,6 +27,7 @@ from redraft.node.crowd import Crowd
 from redraft.node.desk import Desk
 from redraft.node.disk_watch import DiskWatch
 from redraft.node.door import Door
+from redraft.node.durability_waits import DurabilityWaits
 from redraft.node.evictor import Evictor
 from redraft.node.exec import Exec
 from redraft.node.flusher import Flusher
@@ -71,7 +72,6 @@ from redraft.node.splitting import Splitting
 from redraft.node.statistics import NodeStatistics
 from redraft.node.stopping import ShutdownRequest, Stopping
 from redraft.node.turns import Turns
-from redraft.node.waits import Waits
 from redraft.node.watches import Watches
 from redraft.often import Often
 from redraft.settings import Settings
@@ -100,7 +100,7 @@ class Parts:
     turns: Turns
 
     # Data that are replicated; made when the groups are (`composition.add_groups`): `shard`, `replica`, `blocking`,
-    # `flusher`, `waits` and `watches`.
+    # `flusher`, `durability_waits` and `watches`.
     blocking: Blocking
     clocks: Clocks
     evictor: Evictor
@@ -112,7 +112,7 @@ class Parts:
     room: Room
     shard: Shard
     stopping: Stopping
-    waits: Waits
+    durability_waits: DurabilityWaits
     watches: Watches
 
     slot_map: SlotMap
@@ -166,7 +166,7 @@ class Parts:
         """A random name of this process; INFO shows it as Redis does."""
         self.started_ns = clock.monotonic_ns()
         self.started_us = clock.now_us()
-        """The wall clock then: uptime is measured by the other one."""
+        """The wall clock at the start. Uptime is measured by the monotonic clock."""
 
         self.now_ms: int = clock.now_ms()
         """The wall clock of this tick. It is only shown to people: no deadline goes by it."""
@@ -185,7 +185,7 @@ class Parts:
         """Whether commands of plain sessions may take the short road."""
         self.shutdown_requested: ShutdownRequest | None = None
 
-        # The server's.
+        # Set by the server.
         self.process: ProcessFacts = NoProcess()
         """What the server knows about the process."""
         self.carrier: Carrier = NoCarrier()

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from redraft.commands import parse
 from redraft.commands.command import Command, Kind
-from redraft.commands.traits import IN_PLACE, SELECTS
+from redraft.commands.traits import PUBLISHES, SELECTS, TELLS_TIME
 from redraft.errors import CommandError
 from redraft.resp.reply import OK
 
@@ -44,7 +44,7 @@ class Rules(Protocol):
         """The command that a script names, whether or not it may call it so. Raises CommandError."""
 
     def answer(self, command: Command, argv: list[bytes]) -> Any:
-        """Execute a command of the session or the node; its reply."""
+        """Execute a command of the session or the node. Returns its reply."""
 
     def foretell(self, command: Command, argv: list[bytes]) -> int:
         """How many clients will hear what a script publishes."""
@@ -57,7 +57,7 @@ class Rules(Protocol):
 
     @property
     def refusal(self) -> str:
-        """What a command that needs room is answered then."""
+        """The error for a command that needs room when there is none."""
 
     def next_us(self, state_ms: int) -> int:
         """The time for a script, not before the state's: no two see the same."""
@@ -92,7 +92,7 @@ class Call:
 
     def _own(self, command: Command, argv: list[bytes]) -> Any:
         """A command of the session or the node."""
-        if command.name == "time":
+        if TELLS_TIME in command.traits:
             self._time_us = self._time_us or self._scripts.next_us(self.state_ms())
             return [b"%d" % (self._time_us // 1_000_000), b"%d" % (self._time_us % 1_000_000)]
         return self._scripts.answer(command, argv)
@@ -106,7 +106,7 @@ class Call:
         return True
 
     def set_repl(self, flags: int) -> None:
-        """All that a script writes is replicated: a replica without it would be none."""
+        """Everything that a script writes is replicated; otherwise the replicas would diverge."""
 
     def log(self, level: int, text: bytes) -> None:
         """`redis.log`."""
@@ -131,7 +131,7 @@ class WritingCall(Call):
         self._argvs = argvs
         self._has_room = scripts.surely_has_room()
         self._position = self._stepped = 0
-        """Which of them runs, and of which `busy` was told last."""
+        """The position of the running call, and of the last one that was reported to `busy`."""
         scripts.busy.begin(argvs[0], trial.has_written)
 
     def begin(self, position: int) -> None:
@@ -164,7 +164,7 @@ class WritingCall(Call):
         if SELECTS in command.traits:
             self._trial.select(argv[1])
             return OK
-        if "pubsub" in command.flags and IN_PLACE in command.traits:
+        if PUBLISHES in command.traits:
             if "no-writes" in self._flags:
                 raise CommandError(READ_ONLY)
             self._trial.put_off(command, argv)
@@ -197,7 +197,7 @@ class ReadingCall(Call):
     def call(self, argv: list[bytes]) -> Any:
         """`redis.call`."""
         command = self._scripts.find(argv)
-        if command.kind is Kind.DATA_WRITE or ("pubsub" in command.flags and IN_PLACE in command.traits):
+        if command.kind is Kind.DATA_WRITE or PUBLISHES in command.traits:
             raise CommandError(READ_ONLY)
         if command.kind is Kind.DATA_READ:
             assert command.handler is not None

@@ -20,15 +20,16 @@ from typing import TYPE_CHECKING, Any, Protocol
 from redraft.commands import errors, parse
 from redraft.commands.command import Command
 from redraft.commands.context import Context
+from redraft.commands.traits import BLOCKS_BY_OPTION
 from redraft.errors import CommandError
 from redraft.keyspace.library import Library
 from redraft.node.busy import Busy
+from redraft.node.channels import kind_of
 from redraft.node.guests import NO_LIMITS
 from redraft.node.permission import LEADER
 from redraft.node.script_calls import NOT_ALLOWED, Call, ReadingCall, ShownReadingCall, ShownWritingCall, WritingCall
 from redraft.node.script_slot import OneSlotCall
 from redraft.node.session import Session
-from redraft.node.subscriptions import NAMED, SHARD
 from redraft.resp.parser import RequestParser
 from redraft.scripting.interpreter import Interpreter
 from redraft.scripting.state import AT_ONCE, Series
@@ -68,7 +69,7 @@ MOST_COMPILED = 1000
 
 
 class Host(Protocol):
-    """What is asked of the node."""
+    """What this module needs from the node."""
 
     channels: Channels
     clock: Clock
@@ -132,7 +133,8 @@ class Scripts:
         return self._interpreter.memory_bytes()
 
     def _new_interpreter(self) -> Interpreter:
-        """Each begins its random numbers elsewhere: scripts make names of them, also after a leader's loss."""
+        """A new interpreter with its own random seed: scripts use random numbers as names, also across a change of
+        leader."""
         return Interpreter(memory_limit=self._node.settings.lua_memory_limit, seed=self._node.clock.monotonic_ns())
 
     def _follow_limit(self) -> None:
@@ -142,7 +144,7 @@ class Scripts:
     # Sources.
 
     def compile(self, source: bytes) -> Script:
-        """A script, once its source was found to be one. Raises CommandError."""
+        """Compile a script's source. Raises CommandError."""
         script = self._compiled.get(source)
         if script is None:
             script = self._interpreter.compile(source)
@@ -231,12 +233,12 @@ class Scripts:
         return OneSlotCall(self, call, argvs) if self.settings.redirect == "moved" else call
 
     def write_series(self, trial: Trial, argvs: list[list[bytes]], *, by_sha: bool) -> list[Any] | None:
-        """The first of several EVALs or EVALSHAs, as far as they call one script, which was called before."""
+        """Run the leading EVALs or EVALSHAs that call the same, already known script as one series."""
         script = self._known[by_sha].get(argvs[0][1]) if trial.keyspace.library is self._known_in else None
         return None if script is None else self._series(trial, argvs, script.sha, None, script.flags)
 
     def call_series(self, trial: Trial, argvs: list[list[bytes]]) -> list[Any] | None:
-        """The same of FCALLs."""
+        """Like `write_series`, for FCALLs."""
         library, function = self._function(trial.keyspace.library, argvs[0][1])
         return self._series(trial, argvs, library.sha, function.name, function.flags)
 
@@ -320,7 +322,7 @@ class Scripts:
         return found
 
     def load(self, trial: Trial, code: bytes, *, replaces: bool) -> str:
-        """Load a library of functions; its name. Raises CommandError."""
+        """Load a library of functions. Returns its name. Raises CommandError."""
         loaded = self._interpreter.load(code, Call(self))
         others = {each.name: each for each in self.libraries(trial.keyspace.library)}
         if others.pop(loaded.name, None) is not None and not replaces:
@@ -360,7 +362,7 @@ class Scripts:
             raise CommandError(WRONG_ARITY)
         if "noscript" in command.flags and not (self.calls_admin and command.flags >= ADMIN):
             raise CommandError(NOT_ALLOWED)
-        if command.name in ("xread", "xreadgroup"):
+        if BLOCKS_BY_OPTION in command.traits:
             if _would_wait(argv):
                 name = argv[0].decode("latin-1")
                 raise CommandError(f"ERR {name} command is not allowed with BLOCK option from scripts")
@@ -398,11 +400,11 @@ class Scripts:
 
     @property
     def refusal(self) -> str:
-        """What a command is answered then."""
+        """The error for a command that needs room when there is none."""
         return self._node.room.refusal
 
     def answer(self, command: Command, argv: list[bytes]) -> Any:
-        """Execute a command of the session or the node; its client is nobody's, as in Redis."""
+        """Execute a command of the session or the node; it runs for a dummy client, as in Redis."""
         client = Session(0, "", "", RequestParser(NO_LIMITS), 0)
         return self._node.router.session_reply(client, command, argv, LEADER, in_transaction=True)
 
@@ -412,7 +414,7 @@ class Scripts:
 
     def foretell(self, command: Command, argv: list[bytes]) -> int:
         """How many clients will hear what a script publishes, which it does when what it wrote can be seen."""
-        return self._node.channels.audience(SHARD if command.name == "spublish" else NAMED, argv[1])
+        return self._node.channels.audience(kind_of(command), argv[1])
 
 
 _FEW = {b"%d" % count: count for count in range(32)}

@@ -29,9 +29,9 @@ SHARED = (
     "seen_scripts", "settings", "shutdown_requested", "slices", "slot_map", "started_ns", "statistics", "steady_ms",
     "table", "turns",
 )  # fmt: skip
-"""What a side has of its node from the beginning."""
+"""The attributes that a side shares with its node from the beginning."""
 SHARED_LATER = ("changes", "config", "liveness", "pace", "stopping")
-"""The same, once the config group is there."""
+"""The attributes that it shares once the config group exists."""
 
 
 class Side(Parts):
@@ -42,11 +42,11 @@ class Side(Parts):
     sides: list[Side]
     """The node's side of each of its shards, in the order of their groups: itself for the first one."""
 
-    # The node's alone.
+    # Only the node itself has these.
     visited: list[Side]
     """The sides that have work: only they are visited by ticks."""
     awake: list[Side]
-    """The sides that Raft's ticks do not pass by (`resting`)."""
+    """The sides that get Raft ticks (`resting`)."""
     switch: Switch | None
     """Takes commands to their sides; None where there is one."""
 
@@ -54,9 +54,9 @@ class Side(Parts):
     is_stirred = False
     """Whether something has stirred this side since the last tick began: it is visited in the next one at least."""
     rests = False
-    """Whether Raft's ticks pass this side by."""
+    """Whether Raft ticks skip this side."""
     idle_ticks = 0
-    """So many of them have passed since there was something to do."""
+    """Raft ticks since this side last had work."""
 
     # Ticks.
 
@@ -82,6 +82,16 @@ class Side(Parts):
             self.whole.visited.append(self)
             if self is not self.whole:
                 self.look_at_clock()
+
+    def drop_idle_sides(self) -> None:
+        """Remove the sides that have nothing left to do from `visited`. Called on the node itself."""
+        visited = self.visited
+        self.visited = []
+        for side in visited:
+            side.is_visited = side.is_stirred or side.replica.is_busy()
+            side.is_stirred = False
+            if side.is_visited:
+                self.visited.append(side)
 
     def look_at_clock(self) -> None:
         """A side that was not visited is about to execute something: what is due by now is not shown."""
@@ -112,7 +122,7 @@ class Side(Parts):
             side.plain = plain
 
     def follow_slots(self) -> None:
-        """The config table is another, or which slots a shard here has: commands go by that from now on."""
+        """The config table or a local shard's slots have changed: update the routing."""
         node = self.whole
         if node.switch is None and len(node.config.table.shards) > 1:
             node.divide()
@@ -148,7 +158,7 @@ class Side(Parts):
         """Write all shards' memtables into their images; `on_done` is called when all are durable."""
         left = len(self.sides)
 
-        def done() -> None:
+        def on_side_flushed() -> None:
             nonlocal left
             left -= 1
             if not left and on_done is not None:
@@ -156,10 +166,10 @@ class Side(Parts):
 
         for side in self.sides:
             side.stir()
-            side.flusher.request(None if on_done is None else done)
+            side.flusher.request(None if on_done is None else on_side_flushed)
 
     def evictable_bytes(self) -> int:
-        """What the keys take that may go to make room for others."""
+        """The bytes of the keys that may be evicted."""
         return self.evictor.evictable_bytes()
 
     def state_us(self) -> int:
@@ -170,7 +180,7 @@ class Side(Parts):
         """Assert the invariants of what concerns this shard."""
         for part in (
             self.shard, self.watches, self.blocking, self.bundles, self.crowd, self.forwarding, self.guests, self.reads,
-            self.waits, self.evictor,
+            self.durability_waits, self.evictor,
         ):  # fmt: skip
             part.check()
 

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 
 from redraft.commands import parse
 from redraft.commands.command import Command
-from redraft.commands.traits import GREETS, SELECTS
+from redraft.commands.traits import GREETS, PUBLISHES, SELECTS
 from redraft.errors import CommandError
 from redraft.node.greeting import protocol_after
 from redraft.resp.elements import array, elements, is_array
@@ -31,7 +31,7 @@ PLACEHOLDER = b"UNWATCH"
 """Sent in place of a transaction that needs no data: the leader then only says whether a watched key was changed."""
 
 AGAIN = [b"EXEC"]
-"""Has a transaction executed that is in its session's queue once more."""
+"""The command that executes a transaction which was put back into its session's queue."""
 
 Queued = list[tuple[Command, list[bytes]]]
 """What MULTI has queued."""
@@ -61,7 +61,7 @@ class Split:
                     database = _selected(argv, databases, database)
                 elif GREETS in command.traits:
                     protocol = protocol_after(settings, argv, protocol)
-                elif position < last_script and command.name in ("publish", "spublish"):
+                elif position < last_script and PUBLISHES in command.traits:
                     self.sent_along.add(position)
                     self.commands.append(argv)
                 self.own.append((command, argv))

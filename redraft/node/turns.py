@@ -14,8 +14,8 @@ writes are done. Nor does it of reads that Redis does not call fast: the first o
 The parser takes all that it is given, so it is given a piece at a time: a large one where hiredis parses it, a small
 one of inline commands, of which there may be one in every two bytes, and before AUTH.
 
-Invariant (`check`, and `Node.check`): who rests has something to go on with, and whoever has unparsed bytes rests, is
-blocked, or is owed replies that come first.
+Invariant (`check`, and `Node.check`): a resting session has something to go on with, and one that has unparsed bytes
+rests, is blocked, or is owed replies that come first.
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ ROUND_NS = 20_000_000
 LOOK_NS = 500_000
 """How long reads go on between two looks at the turn."""
 MOST_READS_A_LOOK = 64
-"""How many reads that are at most."""
+"""How many reads run between two checks of the turn, at most."""
 MEMBER_NS = 500
 """About how long a command takes for each member that it walks through; for a byte of a string it takes 1 ns."""
 PIECE_BYTES = 64 * 1024
 """What is parsed in one go of a chunk that begins with an array: some thousand commands."""
 SLOW_PIECE_BYTES = 4 * 1024
-"""The same where the strict parser does it: of inline commands, and before AUTH."""
+"""How much the strict parser takes in one go: inline commands, and input before AUTH."""
 UNAUTHENTICATED_BYTES = 1024 * 1024
 """How much input of a client is held that has not authenticated."""
 ARRAY = ord("*")
@@ -88,7 +88,7 @@ class Turns:
         return len(self._resting)
 
     def begin(self) -> None:
-        """A session is looked at from now on."""
+        """Begin a session's turn."""
         self._ends_ns = self._clock.monotonic_ns() + TURN_NS
 
     def is_over(self) -> bool:
@@ -172,7 +172,7 @@ class Turns:
             self._parse(session, bytes(data[:size]))
 
     def go_on(self) -> None:
-        """Those who rest have another turn each, as far as the tick's share goes; the others are first in the next."""
+        """Give each resting session another turn while the tick has time; the others come first in the next tick."""
         if not self._resting:
             return
         ends_ns = self._clock.monotonic_ns() + ROUND_NS

@@ -15,7 +15,9 @@ from redraft.node.subscriptions import NAMED, PATTERN, SHARD, ChannelKind
 from redraft.resp.reply import Push, Pushes
 
 _listening = partial(command, flags="pubsub noscript loading stale", group="pubsub", traits="in_place while_subscribed")
-_publishing = partial(command, flags="pubsub loading stale fast", group="pubsub", traits="in_place pauses_with_writes")
+_publishing = partial(
+    command, flags="pubsub loading stale fast", group="pubsub", traits="in_place pauses_with_writes publishes"
+)
 _looking = partial(command, flags="pubsub loading stale", group="pubsub")
 
 
@@ -82,6 +84,7 @@ _publishing(
 _publishing(
     "SPUBLISH", 3, since="7.0.0", summary="Send a message to all who listen to a shard channel",
     syntax="shardchannel message", keys=(1, 1, 1), access="not_key",
+    traits="in_place pauses_with_writes publishes to_shard_channel",
     complexity="O(N) where N is the number of clients subscribed to the receiving shard channel.",
 )(_publish(SHARD))  # fmt: skip
 
