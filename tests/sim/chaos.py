@@ -116,8 +116,8 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
             self.kinds += chosen(["power", "blackout"])
         elif not beyond_drift and random.random() < 0.06:
             self.kinds = chosen(sorted(LOADS)) or self.kinds
-        self._only_loads = bool(self.kinds) and LOADS.issuperset(self.kinds)
-        if cluster.moves_slots and not self._only_loads:
+        self.only_loads = bool(self.kinds) and LOADS.issuperset(self.kinds)
+        if cluster.moves_slots and not self.only_loads:
             self.kinds += chosen(["move"] * (1 + len(self.kinds) // 3))
         self._draw_clocks()
         self.mean_ns = random.choice((SECOND // 2, 2 * SECOND, 6 * SECOND))
@@ -150,7 +150,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
             machine.command_ns = random.choice((0, 0, 0, 20_000, MS)) if random.random() < 0.5 else 0
             machine.stall_part = random.choice((0.0, 0.0, 0.001, 0.01))
             machine.stall_ns = random.choice((MS, 50 * MS, SECOND))
-        if self._only_loads:
+        if self.only_loads:
             cluster.settings["node_stall_timeout"] = 60_000
             delays.slow_part = 0.0
         if random.random() < 0.2:
@@ -162,7 +162,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         """What the clocks of this run are like."""
         random, machines = self._random, self._cluster.machines
         mode = random.choice(("right", "wall time", "wall time", "few wrong", "few wrong", "wrong", "wrong"))
-        if self._only_loads:
+        if self.only_loads:
             mode = "right"
         if self._beyond and mode in ("few wrong", "wrong"):
             mode = "wall time"
@@ -214,7 +214,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         election_ms, drift_ms = self.least_drift_ms()
         bound = drift_ms * 1_000_000 // (election_ms + drift_ms)
         most = 400_000 if self._beyond else bound * 45 // 100
-        if self.checks_time or self._only_loads:
+        if self.checks_time or self.only_loads:
             most = min(most, REAL_PPM)
         machine.clock.set_rate(self._random.choice((0, self._random.randint(-most, most), most, -most)))
         if machine.number in self.wrong_clocks:
@@ -223,7 +223,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
     def start(self) -> None:
         """Begin."""
         self._lull_ns = self._cluster.events.now_ns + self._storm_ns
-        if self._only_loads:
+        if self.only_loads:
             self._cluster.events.after(FIRST_LEADER_NS, self._begin_loads)
         else:
             self._next()

@@ -215,6 +215,25 @@ class SimShardStorage:
         self._group = group
         self.prepared: Image | None = None
         self._prepared_keyspace: tuple[Keyspace, AppliedPoint] | None = None
+        self.is_damaged = False
+        """Whether the image is, as this process reads it (`sim.image_chaos`)."""
+        self._damage_stops_flushes = False
+        self._damage_is_found = False
+
+    def damage(self, *, stops_flushes: bool) -> None:
+        """Damage the image: where a flush looks, or where only a reader of all of it does."""
+        self.is_damaged, self._damage_stops_flushes = True, stops_flushes
+
+    def verify(self, *, for_flush: bool = False) -> None:
+        """Read the image, or what a flush reads of it. Raises DamagedDataError."""
+        if self.is_damaged and (self._damage_stops_flushes or not for_flush):
+            self._damage_is_found = True
+            raise DamagedDataError("a block of the simulated image has a wrong checksum")
+
+    def replace(self, image: Image) -> None:
+        """Other files take the place of the image's."""
+        self._disk.images[self._group] = image
+        self.is_damaged = self._damage_is_found = False
 
     def load(self) -> tuple[Keyspace, AppliedPoint]:
         """Read the image. Raises DamagedDataError where log and image do not go together."""
@@ -227,11 +246,12 @@ class SimShardStorage:
 
     def writer(self) -> SimImageWriter:
         """Begin to write a flush."""
-        return SimImageWriter(self._disk, self._group)
+        assert not self._damage_is_found, "a flush enters an image that was found damaged"
+        return SimImageWriter(self, self._disk, self._group, is_new=False)
 
     def new_image(self) -> SimImageWriter:
-        """Images are not damaged here."""
-        raise NotImplementedError
+        """Begin to write an image of all keys, which takes the place of the one that is there."""
+        return SimImageWriter(self, self._disk, self._group, is_new=True)
 
     def digest(self) -> Callable[[], ImageDigest]:
         """DEBUG DIGEST is not simulated."""
@@ -268,7 +288,7 @@ class SimShardStorage:
         if disk.logs[group].start.index < meta.index:
             disk.apply(lambda logs: logs[group].restore(meta))
         disk.sync()
-        disk.images[group] = self.prepared
+        self.replace(self.prepared)
         loaded = self._prepared_keyspace
         self.forget_prepared()
         return loaded
@@ -278,14 +298,16 @@ class SimShardStorage:
         disk, group = self._disk, self._group
         disk.apply(lambda logs: logs[group].restore(SnapshotMeta(conf=OUTSIDE)))
         disk.sync()
-        disk.images[group] = Image(group=group)
+        self.replace(Image(group=group))
         self.forget_prepared()
 
 
 class SimImageWriter(RecordWriter):
     """A flush in the making; implements `node.flusher.ImageWriter`."""
 
-    def __init__(self, disk: Disk, group: GroupId) -> None:
+    def __init__(self, storage: SimShardStorage, disk: Disk, group: GroupId, *, is_new: bool) -> None:
+        self._storage = storage
+        self._is_new = is_new
         self._disk = disk
         self._group = group
         self._image = disk.images[group]
@@ -305,19 +327,25 @@ class SimImageWriter(RecordWriter):
         self._changes[key] = value
 
     def finish(self, point: FlushPoint) -> None:
-        """The log is synced first, then the file becomes part of the image."""
+        """The log is synced first, then the file becomes part of the image, or all of it. Raises DamagedDataError."""
         disk = self._disk
         disk.sync()
         if self._aborted or disk.images[self._group] is not self._image:
             raise StorageError("the file of a flush that was broken off")
         named = point.keyspace.prefixes()
-        records = {key: value for key, value in self._image.records.items() if key[:4] in named}
+        before = {} if self._is_new else self._image.records
+        records = {key: value for key, value in before.items() if key[:4] in named}
         for key, value in self._changes.items():
             if value is None:
                 records.pop(key, None)
             elif key[:4] in named:
                 records[key] = value
-        disk.images[self._group] = Image(point, records, self._group)
+        image = Image(point, records, self._group)
+        if self._is_new:
+            self._storage.replace(image)
+        else:
+            self._storage.verify(for_flush=True)
+            disk.images[self._group] = image
 
     def abort(self) -> None:
         self._aborted = True

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
+from redraft.errors import DamagedDataError
 from redraft.ids import GroupId, NodeId
 from redraft.node.frames import framed
 from sim.dials import PeerDial, host_of
@@ -108,6 +109,14 @@ class LinkKeeper:
             image = machine.disk.images[group]
             if image.point is None:
                 machine.later(SECOND // 2, lambda: fail("there is nothing in the image"))
+                return
+            try:
+                machine.storages[group].verify()
+            except DamagedDataError as error:
+                machine.cluster.before(machine)
+                side.flusher.image_is_damaged(error)
+                machine.cluster.changed(machine)
+                fail(str(error))
                 return
             side.flusher.needed_behind[peer] = image.meta().index
             SnapshotDial(machine, peer, host_of(machine.node.members.address(peer)), image, brought, fail)

@@ -293,6 +293,12 @@ MUTATIONS = (
     Mutation("receipts-too-short", "a write with a name is forgotten after a tenth of a second", (
         ("node/families/once.py", "scripts.settings.once_window * 1000", "100"),
     )),
+    Mutation("damaged-image-stays", "a node that has found its image damaged goes on with it", (
+        ("node/flusher.py", "        self.makes_anew = True\n", ""),
+    ), only="damage_image"),
+    Mutation("new-image-of-changes", "an image that is made anew has only the keys that have changed of late", (
+        ("shard/shard.py", "            database.dirty_all()\n", "            pass\n"),
+    )),
     Mutation("messages-overtake", "of what is published in one tick, the last comes first at other nodes", (
         ("node/incoming.py", "for published in frame.published:", "for published in reversed(frame.published):"),
     )),

@@ -19,6 +19,8 @@ from sim.cluster import Cluster
 from sim.events import MS, SECOND
 from sim.expiry import Expiry
 from sim.hoards import Hoards
+from sim.image_chaos import ImageChaos
+from sim.occasions import Occasions
 from sim.replica_chaos import ReplicaChaos
 from sim.silences import Silences
 from sim.slot_chaos import SlotChaos
@@ -137,6 +139,9 @@ class Run:
         self.silences = Silences(self.clients) if Random(f"{seed}/silences").random() < SILENT else None
         self.choirs = Choirs(self.clients) if Random(f"{seed}/choirs").random() < SINGING else None
         self.talk = Talk(self.clients) if talks or Random(f"{seed}/talk").random() < TALKING else None
+        self.occasions: list[Occasions] = [
+            ImageChaos(self.clients, self.chaos),
+        ]
 
     def go(self, virtual_ns: int) -> None:
         """Run for so long, and then until all is quiet. Raises AssertionError for a violation."""
@@ -151,6 +156,8 @@ class Run:
             self.silences.start()
         if self.choirs is not None:
             self.choirs.start()
+        for occasions in self.occasions:
+            occasions.start()
         chaos.start()
         for moves in self.moves:
             moves.start()

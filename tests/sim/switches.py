@@ -29,6 +29,11 @@ def chosen(kinds: list[str]) -> list[str]:
     return [kind for kind in kinds if kind in _only] if _only else kinds
 
 
+def is_had(kind: str, *, is_drawn: bool) -> bool:
+    """Whether a run has a kind of chaos: as it was drawn, unless `only` has named kinds."""
+    return kind in _only if _only else is_drawn
+
+
 def is_on(kind: str) -> bool:
     """Whether a kind is part of runs."""
     return kind not in OFF or kind in _on
