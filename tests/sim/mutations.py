@@ -299,6 +299,12 @@ MUTATIONS = (
     Mutation("new-image-of-changes", "an image that is made anew has only the keys that have changed of late", (
         ("shard/shard.py", "            database.dirty_all()\n", "            pass\n"),
     )),
+    Mutation("proof-without-secret", "nodes prove who they are without the secret", (
+        ("node/peer_greeting.py", "key = cluster.key(introduced=told is not None)", 'key = b""'),
+    ), only="stranger"),
+    Mutation("anybody-joins", "who asks to join need not know the secret", (
+        ("node/peer_greeting.py", "hmac.new(secret, ", 'hmac.new(b"", '),
+    ), only="stranger"),
     Mutation("messages-overtake", "of what is published in one tick, the last comes first at other nodes", (
         ("node/incoming.py", "for published in frame.published:", "for published in reversed(frame.published):"),
     )),

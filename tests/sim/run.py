@@ -24,6 +24,7 @@ from sim.occasions import Occasions
 from sim.replica_chaos import ReplicaChaos
 from sim.silences import Silences
 from sim.slot_chaos import SlotChaos
+from sim.strangers import Strangers
 from sim.streams import Stream
 from sim.talking import Talk
 from sim.trace import Trace
@@ -141,6 +142,7 @@ class Run:
         self.talk = Talk(self.clients) if talks or Random(f"{seed}/talk").random() < TALKING else None
         self.occasions: list[Occasions] = [
             ImageChaos(self.clients, self.chaos),
+            Strangers(self.clients, self.chaos),
         ]
 
     def go(self, virtual_ns: int) -> None:

@@ -1,0 +1,52 @@
+"""A connection that lasts for a few commands."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import hiredis
+
+from redraft.shard.entry import pack
+from sim.clients import as_word
+from sim.events import SECOND
+from sim.machine import Machine
+from sim.wires import CLIENTS
+from support.processes import NOTHING, ReplyError
+
+PATIENCE_NS = 20 * SECOND
+
+
+class Visit:
+    """One; `on_reply` is called with it after each reply. It ends after `stay_ns` at the latest."""
+
+    def __init__(self, machine: Machine, on_reply: Callable[[Visit], None], stay_ns: int = PATIENCE_NS) -> None:
+        self.replies: list[Any] = []
+        self._on_reply = on_reply
+        self._reader: Any = hiredis.Reader(replyError=ReplyError, notEnoughData=NOTHING)
+        self._is_over = False
+        self._connection = machine.accept(CLIENTS, self)
+        self.session = list(machine.ends)[-1]
+        """What the node has for it."""
+        machine.events.after(stay_ns, lambda _: self.leave())
+
+    def send(self, *commands: Sequence[object]) -> None:
+        """Send commands in one pipeline."""
+        self._connection.send(near=True, data=b"".join(pack(tuple(map(as_word, each))) for each in commands))
+
+    def leave(self) -> None:
+        """Hang up."""
+        if not self._is_over:
+            self._is_over = True
+            self._connection.close(near=True)
+
+    def arrived(self, data: bytes) -> None:
+        """Bytes have come."""
+        self._reader.feed(data)
+        while not self._is_over and (reply := self._reader.gets()) is not NOTHING:
+            self.replies.append(reply)
+            self._on_reply(self)
+
+    def ended(self) -> None:
+        """The node has hung up, or is gone."""
+        self.leave()
