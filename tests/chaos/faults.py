@@ -60,7 +60,7 @@ DESCRIPTIONS = {
     "wipe": "a node's directory lost, and it is started by its old command: it is told to stop, and replaced",
     "restore": "a node's directory goes back to a copy of a moment ago",
     "copy": "a copy of a node's directory is started beside it: it is told to stop",
-    "large": "a value of 32 MB written, read and deleted",
+    "large": "a value of 64 MB written, read and deleted",
     "slow-command": "commands that keep a node's main thread for a second",
     "flood": "100,000 PINGs of one client, half a megabyte of no commands of another",
     "clock": "the wall clock of one node jumps by seconds or an hour",

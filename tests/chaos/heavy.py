@@ -12,7 +12,7 @@ from contextlib import suppress
 from chaos.nodes import Nodes
 from support.processes import ReplyError
 
-LARGE_BYTES = 32 << 20
+LARGE_BYTES = 64 << 20
 LARGE_SECONDS = 60.0
 MEMBERS = 200_000
 """Of a set whose commands take about a second."""
@@ -32,7 +32,7 @@ class Heavy:
         self._findings = findings
 
     def large(self, node: int) -> str:
-        """A value of 32 MB is written by way of a node, read by way of another, and deleted."""
+        """A value of 64 MB is written by way of a node, read by way of another, and deleted."""
         value = self._random.randbytes(1024).hex() * (LARGE_BYTES // 2048)
         wrote = self._ask(node, "SET", "large", value)
         other = self._random.choice(self._nodes.ids)

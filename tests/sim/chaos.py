@@ -125,6 +125,8 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         """From one lull to the next."""
         self._lull_ns = 0
         """When the next one is."""
+        self.has_begun = False
+        """Whether faults are injected: where there is only load, not before the leaders are where they should be."""
         self._changing = False
         self.copied = None
         self._copy_ns = 0
@@ -263,6 +265,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
             self._undo.pop(next(iter(self._undo)))()
 
     def _next(self) -> None:
+        self.has_begun = True
         self._cluster.events.after(int(self._random.expovariate(1.0) * self.mean_ns), self._inject)
 
     def _inject(self, _: object) -> None:

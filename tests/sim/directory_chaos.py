@@ -98,6 +98,8 @@ class DirectoryChaos:
         others = [each for each in members if each is not None and each is not machine]
         if not all(each.node.members.is_heard(machine.id) for each in others):
             return False  # what it has sent may still be on its way: then it has no place that a copy could not take
+        if cluster.events.now_ns < cluster.network.huge_until_ns + 2 * SECOND:
+            return False  # its echoes may wait behind a huge value
         twin = cluster.copy(machine)
         self.copied = machine
         cluster.on_leader = cluster.on_vote = None

@@ -592,6 +592,9 @@ class Machine:
         self._pending = persists
         takes_ns = self.random.randint(*self.speeds.fsync_ns)
         takes_ns += self.speeds.byte_ns * sum(len(each.data) for _, _, ready in persists for each in ready.entries)
+        if self.events.now_ns < self.network.huge_until_ns:
+            written = b"".join(each.data for _, _, ready in persists for each in ready.entries)
+            takes_ns += self.network.huge_ns(written, self.events.now_ns)
         self.events.after(takes_ns, self._fsynced, (self.life, self.disk.mark()))
         if self.inline:
             self._awaits_fsync = True

@@ -19,6 +19,7 @@ from sim.cluster import Cluster
 from sim.events import MS, SECOND
 from sim.expiry import Expiry
 from sim.hoards import Hoards
+from sim.huge_values import HugeValues
 from sim.image_chaos import ImageChaos
 from sim.occasions import Occasions
 from sim.replica_chaos import ReplicaChaos
@@ -143,6 +144,7 @@ class Run:
         self.occasions: list[Occasions] = [
             ImageChaos(self.clients, self.chaos),
             Strangers(self.clients, self.chaos),
+            HugeValues(self.clients, self.chaos),
         ]
 
     def go(self, virtual_ns: int) -> None:

@@ -18,6 +18,8 @@ Host = int
 CLIENTS: Host = 0
 PIECE_BYTES = 1024
 """What arrives at once where bytes take time."""
+HUGE_WORD = b"<4MB"
+"""Stands for four megabytes of a huge value (`sim.huge_values`)."""
 
 
 class End(Protocol):
@@ -50,6 +52,10 @@ class Network:
         self.delays = Delays()
         self.byte_ns = 0
         """How long each byte takes on each connection; what is large comes in pieces then."""
+        self.huge_word_ns = 0
+        """How long each `HUGE_WORD` takes between two machines, and on a disk."""
+        self.huge_until_ns = 0
+        """From then on it takes no time, and nothing waits behind one."""
         self.blocked: dict[tuple[Host, Host], int] = {}
         """How many faults block the way from one host to another."""
         self.slow: dict[tuple[Host, Host], int] = {}
@@ -63,6 +69,12 @@ class Network:
         if delays.slow_part and self.random.random() < delays.slow_part:
             delay += int(self.random.random() * delays.slow_ns)
         return delay + self.slow.get((sender, to), 0)
+
+    def huge_ns(self, data: bytes, from_ns: int) -> int:
+        """How long the huge values among some bytes take, whose turn comes at `from_ns`."""
+        if from_ns >= self.huge_until_ns:
+            return 0
+        return min(data.count(HUGE_WORD) * self.huge_word_ns, self.huge_until_ns - from_ns)
 
     def block(self, sender: Host, to: Host) -> None:
         """Nothing gets from one host to another from now on."""
@@ -113,7 +125,17 @@ class Wire:
         if not self._under_way and (self._held or (network.blocked and (self.sender, self.to) in network.blocked)):
             self._held.append(data)
             return
-        if network.byte_ns and data is not None:
+        if data is not None and network.huge_ns(data, network.events.now_ns):
+            pieces = data.split(HUGE_WORD)
+            for piece in pieces[:-1]:
+                self._launch_in_pieces(piece + HUGE_WORD)
+            if pieces[-1]:
+                self._launch_in_pieces(pieces[-1])
+        else:
+            self._launch_in_pieces(data)
+
+    def _launch_in_pieces(self, data: bytes | None) -> None:
+        if self._network.byte_ns and data is not None:
             for start in range(0, len(data), PIECE_BYTES):
                 self._launch(data[start : start + PIECE_BYTES])
             return
@@ -123,6 +145,8 @@ class Wire:
         network = self._network
         at_ns = network.events.now_ns + network.delay_ns(self.sender, self.to)
         takes_ns = network.byte_ns * len(data or b"")
+        if data is not None and at_ns < network.huge_until_ns and CLIENTS not in (self.sender, self.to):
+            takes_ns += network.huge_ns(data, max(at_ns, self._last_ns))
         self._last_ns = at_ns = max(at_ns, self._last_ns + takes_ns)
         self._under_way.append(data)
         network.events.at(at_ns, self._arrive)
