@@ -3,7 +3,7 @@
 Keys, values and options are those of the comparison with Redis, so that commands meet, and meet what does not fit. Left
 out is what ends or mutes a connection, what another client would have to undo (SHUTDOWN, CLIENT PAUSE, MONITOR), what
 takes hundreds of megabytes, and what would touch the keys whose histories are checked: these are in the databases 0
-and 1, and the databases from `FIRST_FREE` on may be emptied and swapped.
+and 1, and the databases from `FIRST_FREE` on may be emptied and swapped. `sim.operators` sends much of the rest.
 """
 
 from __future__ import annotations

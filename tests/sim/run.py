@@ -22,6 +22,7 @@ from sim.hoards import Hoards
 from sim.huge_values import HugeValues
 from sim.image_chaos import ImageChaos
 from sim.occasions import Occasions
+from sim.operators import Operators
 from sim.replica_chaos import ReplicaChaos
 from sim.silences import Silences
 from sim.slot_chaos import SlotChaos
@@ -145,6 +146,7 @@ class Run:
             ImageChaos(self.clients, self.chaos),
             Strangers(self.clients, self.chaos),
             HugeValues(self.clients, self.chaos),
+            Operators(self.clients, self.chaos),
         ]
 
     def go(self, virtual_ns: int) -> None:

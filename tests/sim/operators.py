@@ -1,0 +1,120 @@
+"""Operators: rare clients that send what streams cannot, since it mutes or ends a connection, or concerns a whole node.
+
+Each sends one pipeline to any node: such a command between two writes, often in a transaction, which a follower passes
+on. The replies must be exactly those that are expected, unless one says that the cluster could not serve. So CONFIG SET
+and CLIENT KILL must act on the node that was asked. Or it is a monitor for a second, and is sent nothing but its lines.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from sim.clients import NOT_EXECUTED
+from sim.events import SECOND
+from sim.invariants import require
+from sim.occasions import Occasions
+from sim.visit import PATIENCE_NS, Visit
+from support.processes import ReplyError
+
+if TYPE_CHECKING:
+    from sim.chaos import Chaos
+    from sim.clients import Clients
+    from sim.machine import Machine
+
+LAST_WORD = b"that is all"
+MONITOR_LINE = re.compile(r'\d+\.\d{6} \[\d+ [^]]*\] ".*"')
+SETTING = "acllog-max-len"
+"""Nobody else changes it, and each machine is always given the same value of its own."""
+
+
+class Step(NamedTuple):
+    """A command, and a pattern of its reply as `_text` has it; empty where there is no reply."""
+
+    command: str
+    reply: str = "OK"
+
+
+class Operators(Occasions):
+    """Those of one run."""
+
+    def __init__(self, clients: Clients, chaos: Chaos) -> None:
+        super().__init__(clients, chaos, "operator", 0.4, 4 * SECOND)
+
+    def happen(self, machine: Machine) -> bool:
+        if self._random.random() < 0.1:
+            Visit(machine, _on_monitored, SECOND).send(["MONITOR"])
+            return True
+        write = Step(f"INCR operator:{self._random.randrange(4)}", r"\d+")
+        is_queued = self._random.random() < 0.5
+        drawn = self._draw(machine, write, is_queued=is_queued)
+        steps = [write, *drawn, write]
+        if is_queued:
+            executed = Step("EXEC", ",".join(f"({step.reply})" for step in steps))
+            steps = [Step("MULTI"), *[Step(step.command, "QUEUED") for step in steps], executed]
+        if drawn[0].command.startswith("CONFIG SET"):
+            steps.append(Step(f"CONFIG GET {SETTING}", f"{SETTING},{machine.number}"))
+        self._cluster.tell(machine, f"an operator sends {'; '.join(step.command for step in steps)}")
+        Visit(machine, partial(_on_reply, steps)).send(*[step.command.split() for step in steps], ["ECHO", LAST_WORD])
+        return True
+
+    def _draw(self, machine: Machine, write: Step, *, is_queued: bool) -> list[Step]:
+        random = self._random
+        if random.random() < 0.1:
+            victim = Visit(machine, Visit.leave, 2 * PATIENCE_NS)
+            # Chaos may break the victim's connection first.
+            count = "[01]" if "break_clients" in self._chaos.kinds else "1"
+            return [Step(f"CLIENT KILL ID {victim.session.id}", count)]
+        choices = [
+            [Step("AUTH default any"), Step("AUTH nobody any", "WRONGPASS .*"), Step("AUTH any", "ERR AUTH .*")],
+            [Step("BGSAVE SCHEDULE", "Background saving (started|scheduled)")],
+            [Step(f"CLIENT PAUSE {random.randint(1, 300)} {random.choice(('WRITE', 'ALL'))}")],
+            [Step(f"CONFIG SET {SETTING} {machine.number}")],
+        ]
+        if is_queued:
+            choices += [[Step("MONITOR", "ERR MONITOR .*")], [Step("CLIENT REPLY ON")]]
+        else:
+            muted = Step(write.command, "")
+            choices += [
+                [Step("SAVE")],
+                [Step("CLIENT REPLY SKIP", ""), muted],
+                [Step("CLIENT REPLY OFF", ""), muted, Step("PING", ""), Step("CLIENT REPLY ON")],
+            ]
+        # Where keys are evicted no history is checked. Several shards refuse it in a transaction.
+        if self._chaos.evicts and (self._cluster.stays_whole or not is_queued):
+            choices.append([Step(f"FLUSHALL {random.choice(('SYNC', 'ASYNC'))}")])
+        return random.choice(choices)
+
+
+def _on_reply(steps: list[Step], visit: Visit) -> None:
+    if _is_not_served(visit.replies[-1]):
+        visit.leave()
+        return
+    expected = [*[step.reply for step in steps if step.reply], LAST_WORD.decode()]
+    require(
+        re.fullmatch(expected[len(visit.replies) - 1], _text(visit.replies[-1])),
+        f"an operator is answered {visit.replies} to {[step.command for step in steps]}",
+    )
+    if len(visit.replies) == len(expected):
+        visit.leave()
+
+
+def _on_monitored(visit: Visit) -> None:
+    reply = visit.replies[-1]
+    if len(visit.replies) == 1:
+        require(reply == b"OK" or _is_not_served(reply), f"MONITOR is answered {reply!r}")
+    else:
+        require(MONITOR_LINE.fullmatch(_text(reply)), f"a monitor is sent {reply!r}")
+
+
+def _is_not_served(reply: Any) -> bool:
+    if isinstance(reply, list):
+        return any(_is_not_served(each) for each in reply)
+    return isinstance(reply, ReplyError) and str(reply).startswith(("UNKNOWN ", *NOT_EXECUTED))
+
+
+def _text(reply: Any) -> str:
+    if isinstance(reply, list):
+        return ",".join(_text(each) for each in reply)
+    return reply.decode("latin-1") if isinstance(reply, bytes) else str(reply)
