@@ -117,8 +117,9 @@ class Liveness:
         self.on_frame(peer)
         self._board.receives(peer, self._clock.monotonic_ns())
         for raft in self._rafts.values():
-            if raft.leader_id == peer:
-                raft.hear_pulse(peer, raft.term, peer)
+            # A leader's heartbeats wait behind the frame, and so do a follower's answers to them.
+            if raft.leader_id == peer or raft.leader is not None:
+                raft.hear_pulse(peer, raft.term, raft.leader_id)
 
     def tick(self) -> None:
         """A Raft tick. What was read at once, after this node was held up itself, counts as one."""

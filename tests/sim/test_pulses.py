@@ -12,6 +12,7 @@ from sim.clocks import SimClock
 from sim.cluster import Cluster
 from sim.events import MS, SECOND, Events
 from sim.machine import Machine, Speeds
+from sim.wires import HUGE_WORD
 
 ELECTION_MS = 500
 SLOW = Speeds(fsync_ns=(2 * SECOND, 2 * SECOND))
@@ -205,3 +206,22 @@ def test_a_pulse_waits_for_its_next_beat_however_far_ahead_the_main_thread_is() 
     clock = SimClock(Events(), rate_ppm=0, wall_offset_ms=0)
     clock.spend(SECOND)
     assert clock.outside_true_ns(50 * MS) == 50 * MS
+
+
+@pytest.mark.parametrize("senders", [1, 2])
+def test_a_leader_keeps_its_lead_while_all_followers_that_are_there_pass_huge_values_on(senders: int) -> None:
+    """Their answers to its heartbeats wait behind the values, for three seconds."""
+    group = Group()
+    network = group.cluster.network
+    network.huge_word_ns, network.huge_until_ns = 30 * MS, 60 * SECOND
+    for follower in group.followers[senders:]:
+        follower.kill()
+    for follower in group.followers[:senders]:
+        group.ask(follower, "SET", "huge", HUGE_WORD.decode() * 100)
+    group.cluster.run(2 * SECOND)
+    assert group.leads_still()
+    assert not group.replies
+    network.huge_until_ns = 0
+    group.cluster.run(3 * SECOND)
+    assert group.leads_still()
+    assert group.replies == [b"OK"] * senders
