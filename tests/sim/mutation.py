@@ -17,7 +17,7 @@ class Mutation(NamedTuple):
     by_hash: bool = False
     """It shows only when runs under two hash seeds are compared."""
     only: str = ""
-    """The one kind of chaos that it is looked for with: among all of them that one comes too seldom."""
+    """The kinds of chaos that it is looked for with, between spaces: among all of them these come too seldom."""
     shards: int = 1
     """Of the clusters that it is looked for in."""
     copies: int = 0
@@ -26,6 +26,6 @@ class Mutation(NamedTuple):
     @property
     def run_of(self) -> tuple[str, ...]:
         """How a run is that may show it."""
-        only = ("--only", self.only) if self.only else ()
+        only = [word for kind in self.only.split() for word in ("--only", kind)]
         size = ("--shards", str(self.shards), "--copies", str(self.copies))
         return ("--minutes-virtual", str(MINUTES), *size, *only)

@@ -298,7 +298,7 @@ MUTATIONS = (
     ), only="damage_image"),
     Mutation("new-image-of-changes", "an image that is made anew has only the keys that have changed of late", (
         ("shard/shard.py", "            database.dirty_all()\n", "            pass\n"),
-    )),
+    ), only="damage_image kill"),
     Mutation("proof-without-secret", "nodes prove who they are without the secret", (
         ("node/peer_greeting.py", "key = cluster.key(introduced=told is not None)", 'key = b""'),
     ), only="stranger"),

@@ -34,7 +34,7 @@ class Strangers(Occasions):
     """Those of one run."""
 
     def __init__(self, clients: Clients, chaos: Chaos) -> None:
-        super().__init__(clients, chaos, "stranger", 0.25, 8 * SECOND)
+        super().__init__(clients, chaos, "stranger", 0.25, 4 * SECOND)
 
     def happen(self, machine: Machine) -> bool:
         member = self._random.choice(self._cluster.up())
