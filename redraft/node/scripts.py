@@ -25,6 +25,7 @@ from redraft.errors import CommandError
 from redraft.keyspace.library import Library
 from redraft.node.busy import Busy
 from redraft.node.channels import kind_of
+from redraft.node.function_libraries import FunctionLibraries
 from redraft.node.guests import NO_LIMITS
 from redraft.node.permission import LEADER
 from redraft.node.script_calls import NOT_ALLOWED, Call, ReadingCall, ShownReadingCall, ShownWritingCall, WritingCall
@@ -45,7 +46,6 @@ if TYPE_CHECKING:
     from redraft.node.router import Router
     from redraft.node.seen_scripts import SeenScripts
     from redraft.node.watches import Watches
-    from redraft.scripting.library import Function
     from redraft.scripting.library import Library as Functions
     from redraft.scripting.script import Script
     from redraft.settings import Settings
@@ -100,10 +100,7 @@ class Scripts:
         self._known: tuple[dict[bytes, Script], dict[bytes, Script]] = {}, {}
         """The scripts that `_known_in` has and that were called: by their sources, and by the SHA-1 that was sent."""
         self._known_in: Library | None = None
-        self._libraries: dict[str, Functions] = {}
-        """The libraries of functions by name, as `_functions_of` has them."""
-        self._functions: dict[str, tuple[Functions, Function]] = {}
-        self._functions_of: dict[str, bytes] | None = None
+        self.functions = FunctionLibraries(self._run_source)
         self._last_us = 0
         self.check_keys: Callable[[Command, list[bytes]], None] | None = None
         """Refuses keys that are not of this shard, where there are others."""
@@ -142,6 +139,9 @@ class Scripts:
         self._compiled.clear()
 
     # Sources.
+
+    def _run_source(self, code: bytes) -> Functions:
+        return self._interpreter.load(code, Call(self))
 
     def compile(self, source: bytes) -> Script:
         """Compile a script's source. Raises CommandError."""
@@ -204,7 +204,7 @@ class Scripts:
 
     def call(self, trial: Trial, argv: list[bytes]) -> Any:
         """FCALL."""
-        library, function = self._function(trial.keyspace.library, argv[1])
+        library, function = self.functions.find(trial.keyspace.library, argv[1])
         count = _count_keys(argv, NO_COUNT)
         self._admit(function.flags)
         call = self._begin_writing(trial, argv, function.flags)
@@ -239,7 +239,7 @@ class Scripts:
 
     def call_series(self, trial: Trial, argvs: list[list[bytes]]) -> list[Any] | None:
         """Like `write_series`, for FCALLs."""
-        library, function = self._function(trial.keyspace.library, argvs[0][1])
+        library, function = self.functions.find(trial.keyspace.library, argvs[0][1])
         return self._series(trial, argvs, library.sha, function.name, function.flags)
 
     def _series(
@@ -273,7 +273,7 @@ class Scripts:
 
     def call_reading(self, context: Context, argv: list[bytes]) -> Any:
         """FCALL_RO."""
-        library, function = self._function(context.keyspace.library, argv[1])
+        library, function = self.functions.find(context.keyspace.library, argv[1])
         count = _count_keys(argv, NO_COUNT)
         self._admit(function.flags)
         if "no-writes" not in function.flags:
@@ -295,57 +295,6 @@ class Scripts:
         if isinstance(reply, CommandError):
             raise reply  # so that it counts as an error
         return reply
-
-    # Functions.
-
-    def libraries(self, library: Library) -> list[Functions]:
-        """The libraries of functions, in order of their names."""
-        if self._functions_of is not library.functions:
-            known = {each.source: each for each in self._libraries.values()}
-            self._libraries = {
-                name: known.get(code) or self._interpreter.load(code, Call(self))
-                for name, code in sorted(library.functions.items())
-            }
-            exact = {
-                function.name: (each, function) for each in self._libraries.values() for function in each.functions
-            }
-            # Older versions have loaded functions whose names differ by case alone: each is found as it is written.
-            self._functions = {name.lower(): found for name, found in exact.items()} | exact
-            self._functions_of = library.functions
-        return list(self._libraries.values())
-
-    def _function(self, library: Library, name: bytes) -> tuple[Functions, Function]:
-        self.libraries(library)
-        found = self._functions.get(name.decode("latin-1")) or self._functions.get(name.lower().decode("latin-1"))
-        if found is None:
-            raise CommandError("ERR Function not found")
-        return found
-
-    def load(self, trial: Trial, code: bytes, *, replaces: bool) -> str:
-        """Load a library of functions. Returns its name. Raises CommandError."""
-        loaded = self._interpreter.load(code, Call(self))
-        others = {each.name: each for each in self.libraries(trial.keyspace.library)}
-        if others.pop(loaded.name, None) is not None and not replaces:
-            raise CommandError(f"ERR Library '{loaded.name}' already exists")
-        _check_names(loaded, others)
-        trial.record([b"REDRAFT", b"FUNCTIONS", loaded.name.encode("latin-1"), code])
-        return loaded.name
-
-    def restore(self, trial: Trial, codes: list[bytes], *, flushes: bool, replaces: bool) -> None:
-        """Load all of some libraries of functions, or none. Raises CommandError."""
-        held = {} if flushes else {each.name: each for each in self.libraries(trial.keyspace.library)}
-        loaded = [self._interpreter.load(code, Call(self)) for code in codes]
-        for library in loaded:
-            if library.name in held and not replaces:
-                raise CommandError(f"ERR Library {library.name} already exists")
-            held[library.name] = library
-        for library in loaded:
-            _check_names(library, held)
-        if flushes and trial.keyspace.library.functions:
-            gone = [name.encode("latin-1") for name in trial.keyspace.library.functions]
-            trial.record([b"REDRAFT", b"UNLOAD", *gone])
-        for library in loaded:
-            trial.record([b"REDRAFT", b"FUNCTIONS", library.name.encode("latin-1"), library.source])
 
     # What scripts call.
 
@@ -432,14 +381,6 @@ def _maybe_series(argvs: list[list[bytes]]) -> Series | None:
         words += argv[3:]
         calls += 1
     return Series(calls, _FEW[keys], words) if calls > 1 and 3 + _FEW.get(keys, MANY) <= size else None
-
-
-def _check_names(library: Functions, held: dict[str, Functions]) -> None:
-    """Refuse a library if another has one of its functions' names, in whatever case. Raises CommandError."""
-    taken = {each.name.lower() for name, other in held.items() if name != library.name for each in other.functions}
-    for function in library.functions:
-        if function.name.lower() in taken:
-            raise CommandError(f"ERR Function {function.name} already exists")
 
 
 def _would_wait(argv: list[bytes]) -> bool:

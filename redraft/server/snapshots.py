@@ -25,7 +25,7 @@ from typing import TypeGuard
 import msgspec
 import trio
 
-from redraft.errors import DamagedDataError, RedraftError, StorageError, reason_of
+from redraft.errors import CommandError, DamagedDataError, RedraftError, StorageError, reason_of
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.node.frames import FrameError
 from redraft.node.peer_greeting import GreetingError
@@ -194,7 +194,9 @@ class SnapshotReceiver:
             raise FrameError(f"a list of files that cannot be read: {error}") from error
         place = self._places.get(contents.group)
         if place is None:
-            raise FrameError(f"a snapshot of shard {contents.group}, which is not here")
+            self._session.answer(CommandError(f"ERR shard {contents.group} is not here"))
+            self._node.desk.outgoing[self._session] = None
+            return
         for file in contents.files:
             if "/" in file.name or file.name in ("", ".", ".."):
                 raise FrameError(f"a file of the name {file.name!r}")

@@ -111,8 +111,8 @@ def test_the_newest_snapshot_takes_the_place_of_one_that_is_on_its_way(receiver:
 def test_a_snapshot_of_another_shard_is_refused_and_takes_no_place(receiver: Receiver) -> None:
     first, session = begin(receiver, 1, head(10, b"x" * 100))
     receiver.run_jobs()
-    with pytest.raises(FrameError, match="shard 7, which is not here"):
-        begin(receiver, 2, head(20, b"y" * 100, GroupId(7)))
+    _, refused = begin(receiver, 2, head(20, b"y" * 100, GroupId(7)))
+    assert [*map(str, refused.answers)] == ["ERR shard 7 is not here"]
     first.receive(b"x" * 100)
     receiver.run_jobs()
     assert session.answers == [[0], OK]

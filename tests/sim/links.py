@@ -114,7 +114,7 @@ class LinkKeeper:
                 machine.storages[group].verify()
             except DamagedDataError as error:
                 machine.cluster.before(machine)
-                side.flusher.image_is_damaged(error)
+                side.flusher.on_image_damaged(error)
                 machine.cluster.changed(machine)
                 fail(str(error))
                 return

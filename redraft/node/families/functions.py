@@ -66,7 +66,7 @@ def function_load(trial: Trial, argv: list[bytes]) -> Any:
     for word in argv[2:-1]:
         if word.lower() != b"replace":
             raise CommandError(f"ERR Unknown option given: {errors.printable(word)}")
-    return scripts_of(trial).load(trial, argv[-1], replaces=len(argv) > 3).encode()
+    return scripts_of(trial).functions.load(trial, argv[-1], replaces=len(argv) > 3).encode()
 
 
 @_function(
@@ -84,7 +84,7 @@ def function_restore(trial: Trial, argv: list[bytes]) -> Any:
         codes = payloads.load(argv[2])
     except PayloadError as error:
         raise CommandError("ERR DUMP payload version or checksum are wrong") from error
-    scripts_of(trial).restore(trial, codes, flushes=policy == b"flush", replaces=policy == b"replace")
+    scripts_of(trial).functions.restore(trial, codes, flushes=policy == b"flush", replaces=policy == b"replace")
     return OK
 
 
@@ -132,7 +132,7 @@ def function_list(context: SessionContext, argv: list[bytes]) -> Any:
         else:
             raise CommandError(f"ERR Unknown argument {errors.printable(word)}")
     found = []
-    for library in context.node.scripts.libraries(context.node.shard.keyspace.library):
+    for library in context.node.scripts.functions.libraries(context.node.shard.keyspace.library):
         name = library.name.encode("latin-1")
         if matches is not None and not matches(name.lower()):
             continue
@@ -164,7 +164,7 @@ def function_dump(context: SessionContext, argv: list[bytes]) -> Any:
 def function_stats(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     running = node.busy.running()
-    libraries = node.scripts.libraries(node.shard.keyspace.library)
+    libraries = node.scripts.functions.libraries(node.shard.keyspace.library)
     functions = sum(len(each.functions) for each in libraries)
     counts = Map([(b"libraries_count", len(libraries)), (b"functions_count", functions)])
     return Map([(b"running_script", running), (b"engines", Map([(b"LUA", counts)]))])

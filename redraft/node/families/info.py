@@ -80,7 +80,7 @@ def _of_scripts(node: Side) -> dict[str, object]:
         "used_memory_lua_human": human(lua),
         "used_memory_scripts_eval": of_scripts,
         "number_of_cached_scripts": len(scripts),
-        "number_of_functions": sum(len(each.functions) for each in node.scripts.libraries(library)),
+        "number_of_functions": sum(len(each.functions) for each in node.scripts.functions.libraries(library)),
         "number_of_libraries": len(library.functions),
         "used_memory_vm_functions": 0,
         "used_memory_vm_total": lua,
