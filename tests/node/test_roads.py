@@ -27,7 +27,7 @@ PACKAGE = Path(redraft.__file__).parent
 FILES = sorted(f"{folder}/{path.name}" for folder in ("node", "shard") for path in (PACKAGE / folder).glob("*.py"))
 ALLOWED_NAMES = {
     # Commands that the node composes itself, for the log or for the leader.
-    "node/evictor.py": "unlink pexpireat", "node/exec.py": "exec", "node/scripts.py": "script",
+    "node/evictor.py": "unlink pexpireat", "node/exec.py": "exec", "node/scripts.py": "script cluster",
     "node/seen_scripts.py": "eval eval_ro", "node/split.py": "exec select unwatch",
     # Markers in the format of a log entry.
     "shard/entry.py": "multi exec select", "shard/executor.py": "multi exec",
@@ -37,7 +37,7 @@ ALLOWED_NAMES = {
     "node/blocking.py": "keys", "node/describe.py": "multi watch", "node/durability_waits.py": "wait",
     "node/forwarded.py": "command", "node/greeting.py": "auth", "node/metrics.py": "command",
     "node/migrating.py": "auth copy keys migrate", "node/move_carrier.py": "keys", "node/observer.py": "command",
-    "node/redirect.py": "cluster", "node/script_calls.py": "pubsub", "node/session.py": "hello monitor multi watch",
+    "node/redirect.py": "cluster pubsub", "node/guests.py": "pubsub", "node/session.py": "hello monitor multi watch",
     "node/shard_metrics.py": "keys", "node/side.py": "cluster config memory",
     "node/subscriptions.py": "subscribe unsubscribe",
 }  # fmt: skip
