@@ -17,6 +17,7 @@ from redraft.node.forwarded import ForwardedRequest
 from redraft.node.forwarding import may_wait
 from redraft.node.resolver import Where
 from redraft.node.session import ReplyMode, Session
+from redraft.node.turns import LOOK_NS, walk_ns
 
 if TYPE_CHECKING:
     from redraft.commands.table import CommandTable
@@ -105,7 +106,8 @@ class Away:
                 self._join(gathered, command, argv)
                 gathered.may_wait = waits
                 gathered.waits_here = waits and command.kind is Kind.DATA_READ and node.shard.is_held
-                if waits or session.reply_mode is not ReplyMode.ON:
+                is_long = walk_ns(node.shard.keyspace, session, command, argv) >= LOOK_NS
+                if waits or is_long or session.reply_mode is not ReplyMode.ON:
                     self._send(where, gathered)
                     gathered = ForwardedRequest(session, [])
             if session.is_blocked():

@@ -39,7 +39,7 @@ MOST_RESERVED = 10
 WORTH_A_FLUSH = 100
 """On a full disk, a flush is worthwhile once it would write the disk's size divided by this."""
 FAR_FROM_IT = 4
-"""The exact check is skipped while the free space beyond the reserve is this many times the flush threshold."""
+"""The exact check is skipped while this many times `flush-log-bytes` for each shard is free beyond the reserve."""
 
 
 class Flushes(Protocol):

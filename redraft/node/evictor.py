@@ -53,7 +53,7 @@ GROWN_NS = 100_000_000
 """The longest that a tick evicts for what has come since the last one, as a large value; the next one goes on. It is a
 few times as long as clients may write in a tick, so it mostly keeps pace with them."""
 MOST_OVER = 16
-"""Eviction has no time limit while the keys exceed `maxmemory` by more than `maxmemory` divided by this."""
+"""`GROWN_NS` does not apply while the keys exceed `maxmemory` by more than `maxmemory` divided by this."""
 NEVER_NS = 1 << 62
 
 Place = tuple[int, bytes]
@@ -104,7 +104,7 @@ class Evictor:
         """Candidates with their ranks, lowest first: those go next."""
         self._leaving: list[Leaving] = []
         self._over_bytes: int | None = 0
-        """How many bytes had to be evicted at the last check; None if nothing could be."""
+        """How many bytes the last check left to evict, not counting recent growth; None if nothing could be evicted."""
         self._limit_bytes = 0
         """The value of `maxmemory` at the last check."""
         self._grown_ns = 0

@@ -105,7 +105,7 @@ class Exec:
         if where is Where.OWN_DATA:
             with host.shard.present.as_of(host.state_ms):
                 return self._execute_here(session, queued, stale(host.state_ms))
-        if watched and host.shard.batch.tried and any(command.kind is Kind.SESSION for command, _ in queued):
+        if watched and host.shard.batch.tried and any(_comes_first(command) for command, _ in queued):
             return NIL_ARRAY  # these would be executed whatever becomes of the others
         return self._execute_here(session, queued, permission, watched, until_ms)
 
@@ -182,3 +182,8 @@ class Exec:
 
 def _same(reply: Any) -> Any:
     return reply
+
+
+def _comes_first(command: Command) -> bool:
+    """Whether a queued command is executed when EXEC arrives, before the transaction's data commands."""
+    return command.kind is Kind.SESSION and IN_PLACE not in command.traits

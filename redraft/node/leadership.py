@@ -205,7 +205,7 @@ class Leadership:
                     raft.transfer_leader(heir)
 
     def give_up(self) -> None:
-        """Transfer each group that this node leads to its most up-to-date member, if one can take over."""
+        """Transfer this shard and the config group, where this node leads them, to the most up-to-date of `heirs`."""
         for raft in (self._node.shard.raft, self._node.config.raft):
             if heirs := self.heirs(raft):
                 with suppress(RaftError):

@@ -33,7 +33,7 @@ from redraft.settings import Settings
 class Heard:
     """What this node knows about whether another one lives."""
 
-    __slots__ = ("counted", "excused_ns", "progress", "rounds")
+    __slots__ = ("counted", "excused_ns", "frame_began_ns", "progress", "rounds")
 
     def __init__(self) -> None:
         self.progress = 0
@@ -44,6 +44,8 @@ class Heard:
         """In how many local ticks the node has shown progress since it last sent anything but pulses."""
         self.excused_ns = 0
         """When it was last excused."""
+        self.frame_began_ns = 0
+        """When the first bytes came of a frame that is not whole yet; 0 if there is none."""
 
 
 class Liveness:
@@ -109,16 +111,22 @@ class Liveness:
         return heard
 
     def on_frame(self, peer: NodeId) -> None:
-        """A frame has come from a node, or some of its bytes: what it says arrives."""
-        self._of(peer).rounds = 0
+        """A frame has come from a node: what it says arrives."""
+        known = self._of(peer)
+        known.rounds = known.frame_began_ns = 0
 
     def on_bytes(self, peer: NodeId) -> None:
-        """Bytes have come from a node, and the frame is not whole yet."""
-        self.on_frame(peer)
-        self._board.receives(peer, self._clock.monotonic_ns())
+        """Bytes have come from a node, and the frame is not whole yet.
+
+        A leader's heartbeats wait behind the frame, and so do a follower's answers to them. But the bytes do not say
+        whom their sender follows, so only a frame that takes longer than a heartbeat excuses a follower.
+        """
+        known, now_ns = self._of(peer), self._clock.monotonic_ns()
+        known.rounds, known.frame_began_ns = 0, known.frame_began_ns or now_ns
+        self._board.receives(peer, now_ns)
+        is_slow = now_ns - known.frame_began_ns >= self._settings.heartbeat_interval * 1_000_000
         for raft in self._rafts.values():
-            # A leader's heartbeats wait behind the frame, and so do a follower's answers to them.
-            if raft.leader_id == peer or raft.leader is not None:
+            if raft.leader_id == peer or (is_slow and raft.leader is not None):
                 raft.hear_pulse(peer, raft.term, raft.leader_id)
 
     def tick(self) -> None:

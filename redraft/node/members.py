@@ -118,8 +118,9 @@ class Members:
         self.incarnation = ""
         """The random name that this node's directory got when it was made."""
         self._without: tuple[int, dict[GroupId, Collection[NodeId]]] = (0, {})
-        self._gone: tuple[int, tuple[NodeId, ...]] = (0, ())
         """A cache: the table version, and the nodes that hold no replica of each shard by that version."""
+        self._gone: tuple[int, tuple[NodeId, ...]] = (0, ())
+        """A cache: the table version, and the nodes that were removed by that version."""
         self.met: dict[NodeId, str] = {}
         """The incarnation of each node that this one has ever met."""
         self.remember: Callable[[NodeId, str], None] = lambda node, incarnation: None
@@ -196,7 +197,7 @@ class Members:
         return found
 
     def is_heard(self, node: NodeId) -> bool:
-        """Whether a node has links in both directions and shows signs of life on them. True for this node itself."""
+        """Whether there is a link to a node, and its link to here, if any, is not silent. True for this node itself."""
         return node == self._node.id or (self._node.peers.linked(node) and not self._node.door.is_silent(node))
 
     def unheard_voters(self) -> list[NodeId]:

@@ -55,10 +55,10 @@ class MessageOrder:
         self._number = 0
         self._received: dict[NodeId, int] = {}
         """The number of each node's last message."""
-        self._unnamed: dict[NodeId, int] = {}
-        """The same, as far as no message by proxy from here has named it."""
-        self._unnamed_by_proxy: dict[NodeId, int] = {}
-        """The number of each node's last message by proxy, as far as no message from here has named it."""
+        self._unnamed: dict[NodeId, tuple[int, int]] = {}
+        """That number and when the message came, until a message by proxy from here has named it."""
+        self._unnamed_by_proxy: dict[NodeId, tuple[int, int]] = {}
+        """The same of each node's last message by proxy, until any message from here has named it."""
         self._held: dict[NodeId, deque[tuple[Published, int]]] = {}
         """The messages of each node that wait, this one's too, and until when."""
         self._timer_runs = False
@@ -70,7 +70,8 @@ class MessageOrder:
         unnamed = self._unnamed if by_proxy else self._unnamed_by_proxy
         follows: tuple[tuple[NodeId, int], ...] = ()
         if unnamed:
-            follows = tuple(sorted(unnamed.items()))
+            since_ns = self._node.clock.monotonic_ns() - HOLD_NS  # older ones have arrived by now, or never will
+            follows = tuple(sorted([(node, last[0]) for node, last in unnamed.items() if last[1] >= since_ns]))
             unnamed.clear()
             self._unnamed_by_proxy.clear()
         return Published(sharded, channel, message, self._number, by_proxy, follows)
@@ -81,9 +82,10 @@ class MessageOrder:
 
     def on_published(self, sender: NodeId, published: Published) -> None:
         """A message has come from another node: deliver it, now or in its turn."""
-        self._received[sender] = self._unnamed[sender] = published.number
+        self._received[sender] = published.number
+        self._unnamed[sender] = published.number, self._node.clock.monotonic_ns()
         if published.by_proxy:
-            self._unnamed_by_proxy[sender] = published.number
+            self._unnamed_by_proxy[sender] = self._unnamed[sender]
         if not self._hold_if_early(sender, published):
             self._deliver(published)
         if self._held:

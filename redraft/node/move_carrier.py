@@ -98,7 +98,7 @@ class Progress:
     def __init__(self, started_ns: int, began_ms: int) -> None:
         self.started_ns = started_ns
         self.began_ms = began_ms
-        """When the move began, by the wall clock."""
+        """When the move began, by the state's time of the source shard."""
         self.attempts = 0
         self.phase = "waits"
         self.percent = 0
@@ -132,7 +132,7 @@ class Carrier:
         self._said_ms = 0
         """When the last word to the destination was said."""
         self._last_key = b""
-        """The last key of the most recent part. A large key always ends its part."""
+        """The last key of the part that was answered last. A key that fills a part is always its last."""
         self.term = self._side.shard.raft.term
         self._attempt = 0
         self._begin_attempt()

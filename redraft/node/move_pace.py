@@ -14,7 +14,7 @@ BUSY_A_SECOND = 500
 LOOK_MS = 100
 """The shortest interval over which commands are counted."""
 REST_MS = 25
-"""The pause between two pieces of work at a busy node."""
+"""The least time from the start of one piece of work to the start of the next, at a busy node."""
 
 
 class MovePace:

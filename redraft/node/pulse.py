@@ -77,7 +77,7 @@ _decode = msgspec.msgpack.Decoder(Pulse).decode
 
 
 def encode_pulse(pulse: Pulse) -> bytes:
-    """The bytes of a pulse, in a frame."""
+    """The bytes of a pulse, to be put into a frame."""
     return _encode(pulse)
 
 

@@ -126,7 +126,7 @@ class Resolver:
             return Resolved(Where.PAUSED, command)
         if session.segments and _follows_replies(session, command, argv):
             return LATER
-        if session.segments and walk_ns(node.shard.keyspace, session.database, command, argv) >= LOOK_NS:
+        if session.segments and walk_ns(node.shard.keyspace, session, command, argv) >= LOOK_NS:
             return LATER
         if permission is not None or node.loading:
             return Resolved(Where.HERE, command)

@@ -404,7 +404,7 @@ class Router:
             node.shard.add_tried(session.taker_of(batch), command, [argv], session.database)
         else:
             node.shard.add_write(session.taker_of(batch), command, argv, session.database)
-        node.turns.charge(command, walk_ns(node.shard.keyspace, session.database, command, argv))
+        node.turns.charge(command, walk_ns(node.shard.keyspace, session, command, argv))
         if node.watches.watchers:
             node.watches.on_batched(command, argv, session.database, batch)
 

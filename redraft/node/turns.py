@@ -56,9 +56,15 @@ SMALL_CHUNK_BYTES = 16 * 1024
 """A chunk of commands up to this size is parsed at once: what an ordinary read from a socket brings."""
 
 
-def walk_ns(keyspace: Keyspace, database: int, command: Command, argv: list[bytes]) -> int:
-    """About how long a write takes that walks through its values, as they are now; 0 for any other command."""
-    if WALKS_VALUES not in command.traits or (db := keyspace.maybe_database(database)) is None:
+def walk_ns(keyspace: Keyspace, session: Session, command: Command, argv: list[bytes]) -> int:
+    """About how long a write takes that walks through its values, as they are now; 0 for any other command.
+
+    It is 0 for a guest, too, whose own node passes such writes on one by one: a request that is half executed cannot
+    go to the next leader.
+    """
+    if WALKS_VALUES not in command.traits or session.is_guest:
+        return 0
+    if (db := keyspace.maybe_database(session.database)) is None:
         return 0
     try:
         values = [db.peek(argv[position]) for position in command.key_positions(argv)]
@@ -109,7 +115,7 @@ class Turns:
 
     @staticmethod
     def next_look(command: Command) -> int:
-        """How many reads of a command may be executed before the next look at the turn, by what it has taken so far."""
+        """How many reads may run before the next look at the turn: by its mean time if a command is fast, else one."""
         if "fast" not in command.flags:
             return 1
         return max(1, min(MOST_READS_A_LOOK, LOOK_NS * command.calls // (command.nanoseconds or 1)))

@@ -135,3 +135,14 @@ def test_what_is_no_pulse_is_a_broken_frame() -> None:
         link.receive(framed(b"\xc1"))
     with pytest.raises(FrameError):
         PulseLink(leading()[2].node, ONE).receive(b"\xff\xff\xff\xff")
+
+
+def test_small_frames_that_come_in_pieces_keep_no_leader_whom_nobody_answers() -> None:
+    fleet = Fleet()
+    fleet.elect(1)
+    fleet.cuts |= {(NodeId(2), NodeId(1)), (NodeId(1), NodeId(3))}
+    for _ in range(30):
+        fleet[1].node.liveness.on_bytes(NodeId(3))
+        fleet[1].node.liveness.on_frame(NodeId(3))
+        fleet.pass_time(200)
+    assert fleet.leader() != 1

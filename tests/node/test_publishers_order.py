@@ -82,3 +82,25 @@ def test_a_lost_message_is_not_awaited_for_ever(fleet: Fleet, listeners: list[Cl
         fleet.cut_between(2, 3)
     fleet.pass_time(50 if link_breaks else 550)
     assert heard(listeners) == [b"", b"", b"2"]
+
+
+def test_a_node_that_was_restarted_does_not_wait_for_an_old_message(fleet: Fleet) -> None:
+    say(fleet, fleet[1].connect(), f"{BY_SCRIPT} old")
+    fleet.kill(3)
+    fleet.start(3)
+    fleet.pass_time(1000)
+    listener = fleet[3].connect()
+    say(fleet, listener, "SUBSCRIBE c")
+    say(fleet, fleet[2].connect(), "PUBLISH c new")
+    assert heard([listener]) == [b"new"]
+
+
+@pytest.mark.parametrize(("key", "reply", "message"), [("other", [1, 1], b"x"), ("w", None, b"")])
+def test_a_transaction_that_publishes_behind_a_script_fails_only_if_that_changes_what_it_watches(
+    fleet: Fleet, listeners: list[Client], key: str, reply: object, message: bytes
+) -> None:
+    client = fleet[2].connect()
+    say(fleet, client, "WATCH w", "MULTI", "PUBLISH c x", "EVAL return(1) 0")
+    fleet[2].connect().ask(f"EVAL return(redis.call('INCR','{key}')) 0")
+    assert say(fleet, client, "EXEC") == [reply]
+    assert heard(listeners) == [message] * 3
