@@ -13,7 +13,7 @@ import logging
 
 import msgspec
 
-from redraft.cluster.changes import Change
+from redraft.cluster.changes import Change, Drop
 from redraft.cluster.slot_moves import RefusedError
 from redraft.cluster.table import Table
 from redraft.errors import DamagedDataError, StorageError
@@ -123,6 +123,14 @@ class ConfigGroup:
             log.debug("config table, version %d: %s", table.version, proposal.change)
             self.tables.append(table)
         return Decided(proposal)
+
+    def being_dropped(self) -> tuple[NodeId, ...]:
+        """The nodes that entries which are not applied yet strike out of the table. Whether these are ever committed or
+        not, such a node votes nowhere any more: a leader proposes that only then."""
+        if not self.table.leaving():
+            return ()
+        changes = [decode_proposal(each.data).change for each in self.raft.unapplied() if each.kind is EntryKind.NORMAL]
+        return tuple(change.node for change in changes if isinstance(change, Drop))
 
     def leads(self) -> bool:
         """Whether this node leads the group and has applied all that earlier leaders did."""

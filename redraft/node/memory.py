@@ -362,8 +362,8 @@ class Memory:
     def _head(self, peer: NodeId) -> Standing:
         heard = self._heard.get(peer)
         token = heard.starts[-1].token if heard is not None else ""
-        gone, is_full = self._node.members.gone(MOST_GONE), self._node.disk_watch.is_full
-        return Standing(tuple(self._lives.starts), token, (), gone, is_full)
+        gone = self._node.members.gone(MOST_GONE) + self._node.config.being_dropped()
+        return Standing(tuple(self._lives.starts), token, (), gone, self._node.disk_watch.is_full)
 
     def _of_groups(self, peer: NodeId, rafts: Iterable[tuple[GroupId, RaftNode]]) -> list[GroupStanding]:
         return [self._for(peer, self._of_group(group, raft), raft) for group, raft in rafts]

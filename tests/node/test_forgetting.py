@@ -465,3 +465,27 @@ def test_nobody_waits_for_who_was_removed_since_the_copy() -> None:
     write(fleet, "c", 1)
     fleet.pass_time(1000)
     all_alike(fleet)
+
+
+def test_a_leader_that_is_put_back_right_after_it_has_removed_a_node_does_not_wait_for_that_one() -> None:
+    """The only other node has the entry that strikes it out, and has not heard that this is committed."""
+    fleet = Fleet()
+    fleet.elect(1)
+    fleet.pass_time(1000)
+    put_back = fleet[1].copy()
+    write(fleet, "a", 3)
+    fleet.kill(3)
+    fleet[1].connect().ask("REDRAFT REMOVE 3")
+    for _ in range(200):
+        if 3 not in fleet[1].node.config.table.nodes:
+            break
+        fleet[1].node.raft_tick()
+        fleet.tick_all()
+    fleet.frames.clear()
+    assert [3 in fleet[node].node.config.table.nodes for node in (1, 2)] == [False, True]
+    fleet.kill(1)
+    put_back()
+    fleet.start(1)
+    fleet.pass_time(5000)
+    read_all(fleet, "a", 3)
+    all_alike(fleet)
