@@ -78,6 +78,15 @@ class DatabaseTrial:
     def undo(self) -> None:
         """Put everything back."""
         database = self._database
+        if self.saved:
+            self._put_back_keys()
+        database.changes, database.expired = self._changes, self._expired
+        database.dirty, database.dirty_strings = self._dirty, self._dirty_strings
+        database.flushing, database.graveyard = self._flushing, self._graveyard
+        database.order.run_keys = RUN_KEYS
+
+    def _put_back_keys(self) -> None:
+        database = self._database
         on_change = database.on_change
         database.flushing = database.on_change = None
         saved = self.saved.items()
@@ -89,11 +98,7 @@ class DatabaseTrial:
             database.take(key)
         if len(strings) + len(added) < len(saved):
             self._put_back_others(strings)
-        database.changes, database.expired = self._changes, self._expired
-        database.dirty, database.dirty_strings = self._dirty, self._dirty_strings
-        database.flushing, database.graveyard = self._flushing, self._graveyard
         database.on_change = on_change
-        database.order.run_keys = RUN_KEYS
 
     def _put_back_others(self, strings: dict[bytes, bytes]) -> None:
         """Put the values back that are no strings, or had a deadline."""

@@ -55,6 +55,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("redraft.node")
 
+READ, WRITE = Kind.DATA_READ, Kind.DATA_WRITE  # to look a member up takes as long as a call
+
 HTTP = (b"post", b"host:")
 """Words with which requests of HTTP begin."""
 
@@ -163,8 +165,6 @@ class Router:
         turns = node.turns
         room = node.room
         by_name = node.table.by_name
-        read = Kind.DATA_READ
-        write = Kind.DATA_WRITE
         position = 0
         for argv in commands:
             if position and turns.is_over():
@@ -179,7 +179,7 @@ class Router:
                 arity = command.arity
                 if arity == len(argv) or 0 > arity >= -len(argv):
                     kind = command.kind
-                    if kind is read:
+                    if kind is READ:
                         due = shard.present.finds_due(command, [argv], session.database)
                         if due or session.segments:
                             batch = self.batch_for_reads(session.database, due=due)
@@ -188,7 +188,7 @@ class Router:
                             replies = shard.read(session, command, [argv], session.database)
                             session.out.append(encode(replies[0], session.protocol))
                         continue
-                    if kind is write and not (command.denies_oom and shard.batch.logged_bytes >= room.left_bytes):
+                    if kind is WRITE and not (command.denies_oom and shard.batch.logged_bytes >= room.left_bytes):
                         batch = shard.batch
                         shard.add_write(session.segment_for(batch), command, argv, session.database)
                         turns.charge(command)
@@ -220,7 +220,7 @@ class Router:
         size = len(commands)
         shard = node.shard
         database = session.database
-        if command.kind is Kind.DATA_READ:
+        if command.kind is READ:
             if session.segments:
                 return False
             if node.desk.is_crowded and permission is LEADER and (size == 1 or size <= node.turns.next_look(command)):
@@ -256,12 +256,12 @@ class Router:
         node = self._node
         if node.watches.watchers:
             return False
-        most = node.turns.most(command)
-        if len(commands) > most:
+        if len(commands) > 1 and len(commands) > (most := node.turns.most(command)):
             session.backlog.extend(commands[most:])
             node.turns.rest(session)
             commands = commands[:most]
-        node.stir()
+        if not node.is_stirred:
+            node.stir()
         node.shard.add_tried(session.segment_for(node.shard.batch), command, commands, session.database)
         session.last_command = command
         return True

@@ -7,6 +7,7 @@ The same calls are allowed everywhere, and different things become of them: a sc
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Protocol
 
 from redraft.commands import parse
@@ -34,6 +35,7 @@ READ_ONLY = "ERR Write commands are not allowed from read-only scripts."
 class Rules(Protocol):
     """What all scripts of a node go by."""
 
+    blind: Command | None
     busy: Busy
     lookups: Lookups
 
@@ -77,6 +79,9 @@ class Call:
 
     def begin(self, position: int) -> None:
         """Only scripts that may write run in series."""
+
+    def write_blindly(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
+        """No other run names a blind write."""
 
     def call(self, argv: list[bytes]) -> Any:
         """Nothing can be called while a library of functions is loaded."""
@@ -138,6 +143,14 @@ class WritingCall(Call):
         """A later call of the series begins."""
         self._time_us, self._position = 0, position
         self._trial.begin_call(position)
+
+    def write_blindly(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
+        """Later calls of the series have begun by a blind write each."""
+        command = self._scripts.blind
+        assert command is not None
+        name = command.name.upper().encode()
+        self.begin(position)
+        self._trial.write_each_blindly(command, [[name, key, value] for key, value in zip(keys, values, strict=True)])
 
     def step(self) -> None:
         """The script is at work."""

@@ -101,6 +101,8 @@ class Scripts:
         """The scripts that `_known_in` has and that were called: by their sources, and by the SHA-1 that was sent."""
         self._known_in: Library | None = None
         self.functions = FunctionLibraries(self._run_source)
+        self.blind = next((each for each in node.table.by_name.values() if each.blind_argc == 3), None)
+        """The blind write of a key and a value, unless clients call it by another name."""
         self._last_us = 0
         self.check_keys: Callable[[Command, list[bytes]], None] | None = None
         """Refuses keys that are not of this shard, where there are others."""
@@ -249,6 +251,8 @@ class Scripts:
             return None
         if flags:
             self._admit(flags)
+        elif self.blind is not None and self.check_keys is None and not trial.keyspace.waiters:
+            series = series._replace(blind=self.blind.name.encode())  # nothing can refuse it, or come between two
         try:
             call = self._confined(WritingCall(self, trial, flags or NO_FLAGS, argvs), flags, argvs)
             return self._interpreter.run_series(sha, function, series, call)

@@ -38,7 +38,8 @@ end
 -- Called every `private.INTERVAL` instructions.
 function private.hook()
   if not stopped then
-    local text, kind = private.step(private.place)
+    local text, kind = private.hand_over()
+    if not kind then text, kind = private.step(private.place) end
     if kind then stopped = text end
   end
   if stopped and is_in_script() then error(stopped, 0) end

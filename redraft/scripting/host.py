@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, Protocol
 
 from redraft.errors import CommandError
@@ -25,6 +26,10 @@ class Host(Protocol):
 
         Raises or answers CommandError with Redis's words for scripts ("ERR Unknown Redis command called from script").
         """
+
+    def write_blindly(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
+        """Later calls of a series have begun, each by the command `Series.blind` with a key and a value. All have ended
+        since, but perhaps for the last one, which has this position."""
 
     def may_call(self, argv: list[bytes]) -> bool:
         """Whether the script's user may execute a command: `redis.acl_check_cmd`.
@@ -56,6 +61,9 @@ class Loading:
 
     def call(self, argv: list[bytes]) -> Any:
         raise CommandError("ERR redis.call can only be called inside a script invocation")
+
+    def write_blindly(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
+        pass
 
     def may_call(self, argv: list[bytes]) -> bool:
         return False

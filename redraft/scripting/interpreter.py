@@ -68,7 +68,11 @@ class Interpreter:
         if state is None or sha not in self._compiled:
             return []
         name = None if function is None else function.encode("latin-1")
-        replies = state.run_series(self._compiled[sha], name, series, host)
+        try:
+            replies = state.run_series(self._compiled[sha], name, series, host)
+        except Exception:
+            self.reset()  # it may be in the middle of the series
+            raise
         if replies:
             replies[-1] = self._answer(state, replies[-1], function or sha)
         return replies

@@ -55,14 +55,26 @@ local function answer(raises, value, kind)
   return err
 end
 
+-- The host is about to be asked something: it hears of the blind writes before that.
+local function begin_asking()
+  private.asker = private.place
+  answer(true, private.hand_over())
+end
+
 -- Most commands have two to four words, all of them strings: these go straight to the host.
 local function caller(raises)
-  local call, call_many = host.call, host.call_many
+  local call, call_many, keep = host.call, host.call_many, private.keep
   return function(...)
     local count, a, b, c, d = select('#', ...), ...
+    local place, blind = private.place, private.blind
+    if blind and blind[a] and count == 3 and place > private.asker and type(b) == 'string' and type(c) == 'string' then
+      keep(place, b, c)
+      return {ok = 'OK'}
+    end
+    if private.has_kept then begin_asking() else private.asker = place end
     if count < 5 and type(a) == 'string' and type(b) == 'string' and (count < 3 or type(c) == 'string')
       and (count < 4 or type(d) == 'string') then
-      a, b = call(private.place, ...)
+      a, b = call(place, ...)
     else
       a, b = ask(call, call_many, ...)
     end
@@ -75,6 +87,7 @@ end
 redis.call, redis.pcall = caller(true), caller(false)
 
 function redis.acl_check_cmd(...)
+  begin_asking()
   return answer(true, ask(host.may_call, host.may_call_many, ...)) == 1
 end
 
@@ -118,6 +131,7 @@ function redis.setresp(...)
   if select('#', ...) ~= 1 then refuse('redis.setresp() requires one argument.') end
   local version = tonumber((...))
   if version ~= 2 and version ~= 3 then refuse('RESP version must be 2 or 3.') end
+  begin_asking()
   private.protocol = version
   answer(true, host.set_protocol(private.place, version))
 end

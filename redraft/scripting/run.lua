@@ -172,7 +172,8 @@ local function run_series(script, is_function, calls, key_count, width, most_kb,
   for place = 1, calls do
     private.place, private.protocol = place, 2
     local keys_now = key_count == 1 and {words[before + 1]} or {unpack(words, before + 1, before + key_count)}
-    local argv_now = {unpack(words, before + key_count + 1, before + width)}
+    local argv_now = width == key_count + 1 and {words[before + width]}
+      or {unpack(words, before + key_count + 1, before + width)}
     local value
     if is_function then
       value = script(keys_now, argv_now)
@@ -222,13 +223,18 @@ return {
     return whole(finished(xpcall(answer, explain)))
   end,
   -- Ends with the first call that fails, and answers its error; or early, when more than `most_kb` are in use.
-  run_series = function(sha, name, calls, key_count, width, most_kb, ...)
+  run_series = function(sha, name, calls, key_count, width, most_kb, blind, ...)
     private.begin()
+    private.begin_keeping(blind)
     parts, count, answers = {}, 0, {}
     local script, words = name and private.function_of(sha, name) or scripts[sha], {...}
     return finished(xpcall(function()
       return run_series(script, name, calls, key_count, width, most_kb, words)
     end, explain))
+  end,
+  end_series = function()
+    private.hand_over()
+    private.begin_keeping(nil)
   end,
   -- How many parts the last series has left, and an answer for each call that it has begun.
   answers = function()

@@ -28,7 +28,7 @@ from redraft.scripting.host import Host
 from redraft.scripting.replies import error_text, from_lua, from_series, integer, status, to_lua
 
 FILES = (
-    "errors", "sandbox", "patterns", "random", "bit", "floats", "cjson", "cmsgpack", "struct",
+    "blind", "errors", "sandbox", "patterns", "random", "bit", "floats", "cjson", "cmsgpack", "struct",
     "redis", "libraries", "run",
 )  # fmt: skip
 """The Lua files of this folder, in the order in which they build on one another."""
@@ -72,6 +72,8 @@ class Series(NamedTuple):
     """How many keys each call has."""
     words: list[bytes]
     """The keys and arguments of the first call, then those of the second, and so on."""
+    blind: bytes | None = None
+    """The name, in lower case, of a command whose calls the host takes later (`Host.write_blindly`)."""
 
 
 class State:
@@ -90,6 +92,8 @@ class State:
         self._protocol = 2
         self._place = 1
         """Which call of a series the host has heard of last, counted from 1."""
+        self._blind_words = 0
+        """How many words of the series's blind writes it has."""
         runtime = self._runtime = LuaRuntime(
             encoding=None,
             register_eval=False,
@@ -115,6 +119,7 @@ class State:
                 b"call_many": lambda place, words, sizes: self._call(place, *_apart(words, sizes)),
                 b"may_call": self._may_call,
                 b"may_call_many": lambda place, words, sizes: self._may_call(place, *_apart(words, sizes)),
+                b"write_blindly": lambda start, *words: self._ask(self._write_blindly, start, words),
                 b"log": self._log,
                 b"find": lambda text, pattern, start: text.find(pattern, start),
                 b"set_repl": self._set_repl,
@@ -129,7 +134,9 @@ class State:
         self._compile, self._load, self._add, self._run, self._more, self._rest = (
             functions[name] for name in (b"compile", b"load", b"add", b"run", b"more", b"rest")
         )
-        self._run_series, self._answers = functions[b"run_series"], functions[b"answers"]
+        self._run_series, self._end_series, self._answers = (
+            functions[name] for name in (b"run_series", b"end_series", b"answers")
+        )
         runtime.execute(b"local globals = _G for name in pairs(globals) do globals[name] = nil end")
         runtime.set_max_memory(memory_limit)
 
@@ -194,23 +201,27 @@ class State:
         Answers what those have answered; for the last one that may be a `Failed`, or what the host has raised. Answers
         nothing where there is little room for the words.
         """
-        calls, key_count, words = series
+        calls, key_count, words, blind = series
         most_bytes = self._used_bytes() + SERIES_BYTES
         if sum(map(len, words)) > SERIES_BYTES // 2 or most_bytes + ROOM_BYTES > self._half:
             return []
         self._host, self._failure, self._protocol = host, None, 2
         self._collect_at = self._half
         try:
-            failed = self._run_series(sha, function, calls, key_count, len(words) // calls, most_bytes >> 10, *words)
+            failed = self._run_series(
+                sha, function, calls, key_count, len(words) // calls, most_bytes >> 10, blind, *words
+            )
         except LuaMemoryError:
             self.exhausted = True
             failed = _FAILED, OUT_OF_MEMORY
-        self._host, self._place = None, 1
         self._runtime.set_max_memory(0)  # what has been done is answered, whatever the last call has left
+        self._collect_at = 1 << 62  # a collection would bring the limit back
+        self._end_series()
+        self._host, self._place, self._blind_words = None, 1, 0
         count, *answers = self._answers()
         parts = self._all_parts([], count)
         self._runtime.set_max_memory(self._memory_limit)
-        if failed is None:
+        if failed is None and not self._failure:
             return from_series(answers, parts)
         return [*from_series(answers[:-1], parts), self._failure or Failed(*failed[1:])]
 
@@ -241,7 +252,7 @@ class State:
     def close(self) -> None:
         """Let go of Lua's memory, which takes as long as there is much of it."""
         del self._runtime, self._used_bytes, self._compile, self._load, self._add, self._run, self._more, self._rest
-        del self._run_series, self._answers
+        del self._run_series, self._end_series, self._answers
 
     def _has_room(self, size: int) -> bool:
         """Whether `size` more bytes may be passed to Lua. If not, the state is exhausted."""
@@ -294,6 +305,14 @@ class State:
             return reply if type(reply) is int else self._for_lua(reply)
         except BaseException as error:  # noqa: BLE001 - raised again when Lua has returned
             return self._refusal(error)
+
+    def _write_blindly(self, start: int, words: tuple[Any, ...]) -> None:
+        """Take blind writes as blind.lua has them; the first of the words has this position among all."""
+        assert self._host is not None
+        if words := words[self._blind_words - start :]:
+            self._blind_words += len(words)
+            self._place, self._protocol = words[-3], 2
+            self._host.write_blindly(self._place - 1, words[1::3], words[2::3])
 
     def _turn_to(self, place: int) -> None:
         """Tell the host which call of a series asks, if that is news."""

@@ -14,7 +14,7 @@ from redraft.commands.command import Command, Kind
 from redraft.shard import entry
 
 
-class Effect(msgspec.Struct):
+class Effect(msgspec.Struct, gc=False):
     """A write that a script called, or a command of the node that tells of its writes (PUBLISH)."""
 
     command: Command

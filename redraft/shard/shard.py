@@ -191,7 +191,8 @@ class Shard:
     def add_tried(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> Batch:
         """Put a run of commands that must be tried (scripts) into the open batch; the batch they are in."""
         batch = self.batch
-        batch.add_tried(owner, command, argvs, database, sum(map(len, chain.from_iterable(argvs))))
+        words = argvs[0] if len(argvs) == 1 else chain.from_iterable(argvs)
+        batch.add_tried(owner, command, argvs, database, sum(map(len, words)))
         if command.calls:
             batch.trial_ns += command.nanoseconds * len(argvs) // command.calls
         if batch.logged_bytes >= BATCH_BYTES or batch.trial_ns >= TRIAL_NS:

@@ -384,6 +384,15 @@ class Trial:
         self._blind.append(effect)
         return OK
 
+    def write_each_blindly(self, command: Command, argvs: list[list[bytes]]) -> None:
+        """The call that has just begun makes the last of some blind writes; each other one is all that a call before it
+        has done."""
+        database = self.database
+        effects = [Effect(command, argv, database, ENCODED_OK) for argv in argvs]
+        self._blind += effects
+        self._effects.append(effects.pop())
+        self._run.effects[-1:-1] = [[effect] for effect in effects]
+
     def catch_up(self) -> None:
         """Execute the blind writes: something is about to look at the keyspace."""
         for effect in self._blind:

@@ -197,3 +197,16 @@ def test_scripts_that_run_out_of_memory_stop_none_of_three_nodes(asked: int) -> 
         fleet.start(node)
         fleet.pass_time(3000)
         assert say(fleet, fleet[node].connect(), "EVAL return(redis.call('GET','n')) 0") == [b"3"]
+
+
+def test_each_blind_write_is_done_once_and_in_its_place_wherever_the_hook_falls(client: Client) -> None:
+    source = """for i = 1, tonumber(ARGV[1]) do end
+        redis.call('SET', KEYS[1], ARGV[1])
+        if ARGV[1] % 2 == 0 then return redis.call('INCR', KEYS[1]) end"""
+    random, head = Random(1), known(client, source)
+    for _ in range(15):
+        numbers = [random.randrange(3000) for _ in range(200)]
+        replies = together(client, [(*head, 1, key, number) for key, number in enumerate(numbers)])
+        assert replies == [None if number % 2 else number + 1 for number in numbers]
+        assert client("MGET", *range(200)) == [b"%d" % (number | 1) for number in numbers]
+    assert b"cmdstat_set:calls=3000," in client("INFO commandstats")
