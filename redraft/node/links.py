@@ -91,6 +91,8 @@ class IncomingLink:
             self._node.incoming.receive_frame(self.peer, frame)
         if self._frames.has_part:
             self._node.liveness.on_bytes(self.peer)
+        else:
+            self._node.liveness.on_drained(self.peer)
 
     def new_requests(self, data: bytes) -> list[Request]:
         """The requests in bytes that wait to be received, except those that were returned before. Raises FrameError."""

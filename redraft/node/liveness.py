@@ -45,7 +45,7 @@ class Heard:
         self.excused_ns = 0
         """When it was last excused."""
         self.frame_began_ns = 0
-        """When the first bytes came of a frame that is not whole yet; 0 if there is none."""
+        """Since when every read from it has ended in the middle of a frame; 0 if the last one did not."""
 
 
 class Liveness:
@@ -112,22 +112,27 @@ class Liveness:
 
     def on_frame(self, peer: NodeId) -> None:
         """A frame has come from a node: what it says arrives."""
-        known = self._of(peer)
-        known.rounds = known.frame_began_ns = 0
+        self._of(peer).rounds = 0
 
     def on_bytes(self, peer: NodeId) -> None:
         """Bytes have come from a node, and the frame is not whole yet.
 
         A leader's heartbeats wait behind the frame, and so do a follower's answers to them. But the bytes do not say
-        whom their sender follows, so only a frame that takes longer than a heartbeat excuses a follower.
+        whether their sender still leads, or whom it follows. So they excuse it only when the link has been in the
+        middle of frames for longer than a heartbeat, and never where it has forgotten what it was.
         """
         known, now_ns = self._of(peer), self._clock.monotonic_ns()
         known.rounds, known.frame_began_ns = 0, known.frame_began_ns or now_ns
         self._board.receives(peer, now_ns)
-        is_slow = now_ns - known.frame_began_ns >= self._settings.heartbeat_interval * 1_000_000
+        if now_ns - known.frame_began_ns < self._settings.heartbeat_interval * 1_000_000:
+            return
         for raft in self._rafts.values():
-            if raft.leader_id == peer or (is_slow and raft.leader is not None):
+            if (raft.leader_id == peer or raft.leader is not None) and peer not in raft.distrusted:
                 raft.hear_pulse(peer, raft.term, raft.leader_id)
+
+    def on_drained(self, peer: NodeId) -> None:
+        """All bytes that have come from a node were whole frames."""
+        self._of(peer).frame_began_ns = 0
 
     def tick(self) -> None:
         """A Raft tick. What was read at once, after this node was held up itself, counts as one."""

@@ -143,6 +143,23 @@ def test_small_frames_that_come_in_pieces_keep_no_leader_whom_nobody_answers() -
     fleet.cuts |= {(NodeId(2), NodeId(1)), (NodeId(1), NodeId(3))}
     for _ in range(30):
         fleet[1].node.liveness.on_bytes(NodeId(3))
-        fleet[1].node.liveness.on_frame(NodeId(3))
+        fleet[1].node.liveness.on_drained(NodeId(3))
+        fleet.pass_time(200)
+    assert fleet.leader() != 1
+
+
+def test_frames_in_pieces_from_a_leader_that_was_put_back_keep_nobody_from_an_election() -> None:
+    """It leads no more, and may not ask for votes, by which the others would know that."""
+    fleet = Fleet()
+    fleet.elect(1)
+    put_back = fleet[1].copy()
+    fleet[1].connect().ask("SET a 1")
+    fleet.pass_time(200)
+    fleet.kill(1)
+    put_back()
+    fleet.start(1)
+    for _ in range(30):
+        for node in (2, 3):
+            fleet[node].node.liveness.on_bytes(NodeId(1))
         fleet.pass_time(200)
     assert fleet.leader() != 1
