@@ -30,6 +30,8 @@ from redraft.values.value import Divisible
 
 CLEARED_KEYS = 250
 """About so many keys are deleted by one entry, two milliseconds' work."""
+LAST_MS = 2**63 - 1
+"""The latest deadline that a record can hold."""
 MORE_OF_IT = b"+"
 """Stands behind the number of a database where the next portion of a key's value is brought."""
 RECEIPTS = b"-"
@@ -161,7 +163,7 @@ def _take(context: Context, brought: list[bytes], later_ms: int) -> None:
         value, deadline_ms = codec.decode(record)
         database.replace(key, value)
         if deadline_ms is not None:
-            database.set_deadline(key, deadline_ms + later_ms)
+            database.set_deadline(key, min(deadline_ms + later_ms, LAST_MS))
         if number != RECEIPTS:
             _note_new(context, database, [key])
 

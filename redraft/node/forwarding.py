@@ -532,9 +532,8 @@ class Forwarding:
         for session in [session for session, leader in self._known.items() if leader == peer]:
             if session.watches_remotely:
                 session.watch_dirty = True
-            if session.id in self._requests and self._requests[session.id].to == peer:
-                del self._known[session]
-            else:
+            # A guest that may still answer is kept, and stays known: its watches must end with the session's.
+            if session.id not in self._requests or self._requests[session.id].to != peer:
                 self.forget_guest(session)
         self._look_anew(lost)
         self.step()

@@ -487,3 +487,15 @@ def test_a_transaction_that_watches_nothing_is_not_refused_for_what_one_before_i
     fleet[1].node.shard.closed = frozenset()
     say(fleet, other, "SET k 2")
     assert say(fleet, client, "MULTI", "SET a 1", "EXEC") == [b"OK", b"QUEUED", [b"OK"]]
+
+
+def test_a_watch_ends_at_a_leader_that_the_follower_had_lost_for_a_moment(fleet: Fleet) -> None:
+    """It stayed there, and the next transaction was refused though it watched nothing."""
+    client = fleet[2].connect()
+    client.ask("WATCH k", "SET k 1")
+    fleet.tick_all()
+    fleet[2].node.forwarding.on_leader_lost(fleet[1].id)
+    fleet.settle()
+    assert client.replies() == [b"OK", b"OK"]
+    assert say(fleet, client, "MULTI", "INCR n", "EXEC")[-1] is None
+    assert say(fleet, client, "MULTI", "INCR n", "EXEC")[-1] == [1]

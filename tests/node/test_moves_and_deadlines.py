@@ -5,8 +5,12 @@ from __future__ import annotations
 import pytest
 
 from redraft.cluster.slot_moves import MoveSlots
+from redraft.commands import slot_moves
+from redraft.commands.context import Context
 from redraft.ids import GroupId
+from redraft.keyspace.keyspace import Keyspace
 from redraft.slots import key_slot
+from redraft.values import codec
 from support.fleet import Fleet, say
 from support.shards import finish_moves, fleet_of_four
 
@@ -55,3 +59,13 @@ def test_a_key_lives_as_long_in_a_shard_whose_time_is_another(fleet: Fleet, ahea
     for left_ms in say(fleet, client, *[f"PTTL {key}" for key in KEYS]):
         assert isinstance(left_ms, int)
         assert 58_000 < left_ms <= 60_000
+
+
+def test_the_last_deadline_that_there_is_stays_so_at_a_shard_whose_time_is_ahead() -> None:
+    """A later one fits into no record, and stopped each replica at its next flush."""
+    context, last_ms = Context(Keyspace()), 2**63 - 1
+    slot_moves.receive(context, [b"REDRAFT", b"RECEIVE", b"1", b"1", b"0-16383", b""])
+    slot_moves.bring(
+        context, [b"REDRAFT", b"BRING", b"1", b"1", b"0", b"5000", b"0", b"k", codec.encode(b"v", last_ms)]
+    )
+    assert context.keyspace.databases[0].deadline(b"k") == last_ms
