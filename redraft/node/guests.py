@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from redraft.node.router import Router
     from redraft.node.slot_map import SlotMap
     from redraft.node.turns import Turns
+    from redraft.node.watches import Watches
     from redraft.shard.shard import Shard
 
 
@@ -73,6 +74,7 @@ class Host(Protocol):
     steady_ms: int
     table: CommandTable
     turns: Turns
+    watches: Watches
 
 
 def _too_large(request: Request) -> bytes:
@@ -140,6 +142,7 @@ class Guests:
                 node.admission.admit_queue([command for command, _ in guest.multi])
             except CommandError as error:
                 guest.multi = None
+                node.watches.unwatch(guest)
                 guest.reply(errors.exec_aborted_by(error))
             else:
                 guest.reply(node.exec.execute(guest, node.leadership.permission()))

@@ -14,6 +14,8 @@ so it may be given the shard at any moment. It lets go of it, too, once the shar
 member. Meanwhile it is deaf to the shard's group: what it acknowledged would be forgotten in the next moment.
 
 What this leaves out: commands that change the table (`node.membership`).
+
+The file is long because taking a member out, telling it so and its letting go depend on each other's order.
 """
 
 from __future__ import annotations

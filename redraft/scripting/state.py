@@ -221,6 +221,7 @@ class State:
         count, *answers = self._answers()
         parts = self._all_parts([], count)
         self._runtime.set_max_memory(self._memory_limit)
+        self._collect_at = self._half
         if failed is None and not self._failure:
             return from_series(answers, parts)
         return [*from_series(answers[:-1], parts), self._failure or Failed(*failed[1:])]

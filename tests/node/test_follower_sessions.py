@@ -499,3 +499,11 @@ def test_a_watch_ends_at_a_leader_that_the_follower_had_lost_for_a_moment(fleet:
     assert client.replies() == [b"OK", b"OK"]
     assert say(fleet, client, "MULTI", "INCR n", "EXEC")[-1] is None
     assert say(fleet, client, "MULTI", "INCR n", "EXEC")[-1] == [1]
+
+
+def test_a_watch_ends_with_a_transaction_that_the_leader_has_no_room_for(fleet: Fleet) -> None:
+    client, other = fleet[2].connect(), fleet[1].connect()
+    say(fleet, other, "SET k 1", "CONFIG SET maxmemory 1")
+    assert str(say(fleet, client, "WATCH k", "MULTI", "INCR n", "EXEC")[-1]).startswith("EXECABORT")
+    say(fleet, other, "CONFIG SET maxmemory 0", "SET k 2")
+    assert say(fleet, client, "MULTI", "INCR n", "EXEC")[-1] == [1]
