@@ -165,7 +165,7 @@ class Clocks:
         self.epoch = 0
         """The term in which the state's time was set, as this node knows it; 0 where it does not know."""
         self._by_hearsay = False
-        """Whether no leader has told this node of the state's time yet."""
+        """Whether no leader has told this node of the state's time yet, or only in words that may have been old."""
         self.offset_ms: int = 0
         """How much this node's wall clock is ahead of what a majority's say; 0 where that is not known."""
         self.state_offset_ms = 0
@@ -242,13 +242,16 @@ class Clocks:
         time must not start from it."""
         now_ns = self._node.clock.monotonic_ns()
         self._peers.setdefault(sender, PeerClock()).on_word(word, now_ns)
-        if not is_late and (not self.state.is_set or (self._by_hearsay and word.epoch > self.epoch)):
+        if not is_late and (not self.state.is_set or (self._by_hearsay and word.epoch >= self.epoch)):
             self._by_hearsay = True
             self._follow(word, now_ns)
 
-    def on_leader_word(self, word: ClockWord) -> None:
-        """The leader has told of its clocks."""
-        self._by_hearsay = False
+    def on_leader_word(self, word: ClockWord, *, is_late: bool = False) -> None:
+        """The leader has told of its clocks. `is_late`: the report may be old. Then the state's time does not start
+        from it; and if it begins another epoch, other nodes may still correct it."""
+        if is_late and not self.state.is_set:
+            return
+        self._by_hearsay = is_late and (self._by_hearsay or word.epoch != self.epoch)
         self._follow(word, self._node.clock.monotonic_ns())
 
     def _follow(self, word: ClockWord, now_ns: int) -> None:

@@ -10,7 +10,7 @@ Whether a node is alive cannot be told from its connection, which may outlast it
 may have been on its way for long. So nodes send each other *beats*, twice a second, and echo them at once: an echo
 proves that its sender was there after the beat had left. A process that arrives while another life has a link waits
 until that one has echoed a beat sent long enough after the arrival: then both are there at once, and it is refused. Or
-until it has echoed nothing for long enough: then it is not there. The latter is counted in this node's own ticks: after
+until no new echo has come for long enough: then it is not there. The latter is counted in this node's own ticks: after
 a pause, what was sent meanwhile has not been read yet. A node that was started again has broken its connections, and
 does not wait.
 
@@ -180,7 +180,7 @@ class Door:
 
     def _is_there(self, link: IncomingLink) -> bool:
         """Whether the other end of a link may be there: it has shown it, or has had no time to."""
-        return self.now - max(link.alive_at, link.silent_from) < self._ticks(SILENCE_MS)
+        return self.now - link.silent_from < self._ticks(SILENCE_MS)
 
     def _elsewhere(self, peer: NodeId, life: str) -> dict[NodeId, _Said]:
         """Which nodes that are heard here say that they hear another process of that node, and what they say."""
@@ -300,6 +300,7 @@ class Door:
         at = frame.echo - self._first_beat
         if link.alive_at < at <= self.now:
             link.alive_at, link.alive_ns = at, self._beats_ns.get(at, link.alive_ns)
+            link.silent_from = self.now  # however late it is, later echoes may follow it
         if frame.lives is not None:
             # Of itself it cannot know.
             lives = {peer: life for peer, life in frame.lives.items() if peer != sender}

@@ -216,7 +216,7 @@ class Incoming:
 
     def receive_frame(self, sender: NodeId, frame: Frame) -> None:
         """A frame has come over a link on which `sender` has proved who it is. Raises FrameError, DivergedError."""
-        node = self._node
+        node, is_late = self._node, False
         if frame.clocks is not None:
             link = self._links.get(sender)
             is_late = link is not None and bool(link.life) and not link.is_fresh(node.clock.monotonic_ns())
@@ -240,7 +240,7 @@ class Incoming:
         if frame.clocks is not None:
             for side in node.awake:
                 if sender == side.shard.raft.leader_id:
-                    side.clocks.on_leader_word(frame.clocks.of(side.shard.group))
+                    side.clocks.on_leader_word(frame.clocks.of(side.shard.group), is_late=is_late)
         for group_led, term in frame.leads:
             self._on_lead(sender, group_led, term)
         node.door.on_frame(sender, frame)

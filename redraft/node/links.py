@@ -67,8 +67,8 @@ class IncomingLink:
         self.life = life
         """The name of the other node's process; empty for an older version."""
         self.since = self.silent_from = node.door.now
-        """The tick (see `door`) in which the link began, and the tick from which silence counts: when it was admitted
-        or last excused by a pulse."""
+        """The tick (see `door`) in which the link began, and the tick from which silence counts: when it was admitted,
+        brought a new echo, or was excused by a pulse."""
         self.alive_at, self.alive_ns = at, at_ns
         """When the other node is known to have been there, as far as it has proved that (`door`)."""
         self.beat = 0

@@ -15,6 +15,11 @@ No witness is needed if the files themselves show that they are a copy: a node k
 directory was born, by the file system, and a copy was born later. How old it is, and what was promised since, it
 cannot tell; so the node takes itself for forgetful until it has heard the others.
 
+A process may also be overtaken while it runs: its machine is suspended, a copy of its directory takes its place for a
+while, and then it goes on. What it has heard from others by then is out of date, and the copy may come back in turn.
+So a process that is told of a later life of its node begins a new life itself, with a higher number: it has to hear
+everybody again, and the copy is known by a start that it lacks.
+
 Where most voters have forgotten something, those who are there go on in the end. A power cut has taken no more than the
 last second from them, which is what `everysec` allows, so they wait but a moment. But where a whole disk was put back,
 the others may have days that are missing here, and be on their way: they are waited for until they count as gone
@@ -43,7 +48,7 @@ from msgspec import structs
 from redraft.errors import DamagedDataError
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId, group_name
 from redraft.levels import RESTING
-from redraft.node.standing import GroupStanding, Had, Remembered, Standing, Start, has_forgotten
+from redraft.node.standing import GroupStanding, Had, Remembered, Standing, Start, has_forgotten, is_overtaken
 from redraft.raft.messages import Position
 
 if TYPE_CHECKING:
@@ -156,7 +161,7 @@ class Memory:
     def __init__(self, node: Host) -> None:
         self._node = node
         self.token = ""
-        """The name of this process, drawn at random at each start."""
+        """The name of this life, drawn at random at each start."""
         self.born_ns = 0
         """When the data directory was made, as its file system says; 0 where it says nothing."""
         self.keep_lives: Callable[[bytes], None] = lambda data: None
@@ -195,12 +200,9 @@ class Memory:
 
     def begin(self) -> None:
         """The groups' logs were read: a life begins. Raises StorageError."""
-        node, lives = self._node, self._lives
-        self.token = node.run_id
-        ends = {int(group): Position(raft.term, raft.last_index) for group, raft in self._rafts()}
-        self._doubt_a_copy(ends)
-        lives.number += 1
-        lives.starts = [*lives.starts, Start(self.token, ends, {}, lives.number)][-MOST_STARTS:]
+        lives = self._lives
+        self._doubt_a_copy(self._ends())
+        self._add_life(self._node.run_id, lives.number + 1)
         for group, raft in self._rafts():
             raft.had = lives.left.get(group, Had()).log_end
             if group in lives.forgotten:
@@ -210,6 +212,14 @@ class Memory:
                 else:
                     raft.forget()
         self._keep_lives()
+
+    def _ends(self) -> dict[int, Position]:
+        return {int(group): Position(raft.term, raft.last_index) for group, raft in self._rafts()}
+
+    def _add_life(self, token: str, number: int) -> None:
+        lives = self._lives
+        self.token, lives.number = token, number
+        lives.starts = [*lives.starts, Start(token, self._ends(), {}, number)][-MOST_STARTS:]
 
     def begin_group(self, group: GroupId, raft: RaftNode) -> None:
         """The log of a group is new here. If this node had one that was lost, only the others know: so it is as one
@@ -397,6 +407,9 @@ class Memory:
         before = self._heard.get(sender)
         if before is None or (before.starts, before.heard) != (standing.starts, standing.heard):
             self._heard_of[sender] = {}
+        if before is None or before.starts[-1].token != standing.starts[-1].token:
+            for _, member in self._rafts():
+                member.on_new_life(sender)
         self._heard[sender] = standing
         for told in standing.groups:
             self._heard_of[sender][told.group] = told
@@ -409,7 +422,28 @@ class Memory:
     def _hear_of_itself(self, sender: NodeId, told: GroupStanding, raft: RaftNode) -> None:
         """Check whether another node remembers more of this node's promises than this node has."""
         if not raft.conf.is_unknown and has_forgotten(self._lives.starts, told.group, told.of_you):
-            self._forget(GroupId(told.group), raft, told.of_you, f"node {sender} remembers")
+            if not raft.is_alone and is_overtaken(self._lives.starts, told.of_you):
+                self._follow_later_life(told.of_you.newest().number)
+            known = structs.replace(told.of_you.newest(), position=told.of_you.position)
+            self._forget(GroupId(told.group), raft, known, f"node {sender} remembers")
+
+    def _follow_later_life(self, number: int) -> None:
+        """Begin a life after that of another process, which may have promised anything in any group."""
+        self._doubt_all(self._ends())
+        number = max(number, self._lives.number) + 1
+        self._add_life(f"{self._node.run_id}.{number}", number)
+        self._forgetful_ticks = 0
+        for group, raft in self._rafts():
+            if group in self._lives.forgotten:
+                raft.forget_again()
+        for side in self._node.sides:
+            side.stir()
+        self._keep_lives()
+        log.error(
+            "this node has run on another copy of its directory, and lacks what it acknowledged there. It gives no"
+            " vote, and does not count, until it has heard all others and caught up"
+        )
+        self._tell_all()
 
     def _judge(self, sender: NodeId, standing: Standing, told: GroupStanding, raft: RaftNode) -> None:
         """Whether another node has forgotten what it promised."""
@@ -417,14 +451,16 @@ class Memory:
         known = self._known(sender, group, raft)
         is_news = known.position != Position()  # in a group that is new to all, nobody has acknowledged anything
         if told.forgetful or has_forgotten(standing.starts, group, known):
-            if sender not in raft.distrusted:
-                if is_news:
-                    log.warning(
-                        "node %d has forgotten what it had acknowledged in %s (up to entry %d of term %d as known"
-                        " here): it does not count until it has caught up",
-                        sender, group_name(group), known.position.index, known.position.term,
-                    )  # fmt: skip
-                self._remember(sender, group, known)
+            if is_news and sender not in raft.distrusted:
+                log.warning(
+                    "node %d has forgotten what it had acknowledged in %s (up to entry %d of term %d as known here):"
+                    " it does not count until it has caught up",
+                    sender, group_name(group), known.position.index, known.position.term,
+                )  # fmt: skip
+            life = standing.starts[-1]
+            if life.number > known.newest().number:
+                known = structs.replace(known, later_token=life.token, later_number=life.number)
+            self._remember(sender, group, known)
             raft.distrust(sender, knows_it=told.forgetful)
             return
         position = Position() if sender in self._node.members.without(group) else max(known.position, told.promised)
@@ -442,7 +478,7 @@ class Memory:
             return
         of_node[group] = known
         self._unsaved = True
-        if before is None or before.token != known.token:
+        if before is None or before.newest() != known.newest():
             # A start is heard of once, and a copy is known by it.
             self.keep_others(self.take_unsaved() or b"")
 
@@ -537,6 +573,8 @@ class Memory:
         if not raft.has_recollected and most_forgot and floor != Position():
             is_remembered = has_all and any(not told.forgetful for told in heard)
             self._say_what_is_lost(group, floor, is_remembered=is_remembered)
+        if not raft.has_recollected and group in self._lives.put_back:
+            raft.outwait_leases()
         raft.recollect(floor, max((told.term for told in heard), default=raft.term), may_stand=most_forgot)
 
     def _has_waited(self, group: GroupId, raft: RaftNode) -> bool:

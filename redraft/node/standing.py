@@ -42,6 +42,15 @@ class Remembered(msgspec.Struct, frozen=True, array_like=True):
     number: int = 0
     """The number of the start with which that process began."""
     position: Position = Position()
+    later_token: str = ""
+    """A later life that was catching up when it was last heard. It may have done so since, and promised anything."""
+    later_number: int = 0
+
+    def newest(self) -> Remembered:
+        """The last life that is known, without its promises."""
+        if self.later_token:
+            return Remembered(self.later_token, self.later_number)
+        return Remembered(self.token, self.number)
 
 
 class Had(msgspec.Struct, frozen=True, array_like=True):
@@ -87,6 +96,8 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
 
 def has_forgotten(starts: Sequence[Start], group: int, known: Remembered) -> bool:
     """Whether a node that tells of these last starts has less in a group than is known of it."""
+    if known.later_token and has_forgotten(starts, group, known.newest()):
+        return True
     tokens = [start.token for start in starts]
     later = starts
     if known.token in tokens:
@@ -97,3 +108,9 @@ def has_forgotten(starts: Sequence[Start], group: int, known: Remembered) -> boo
     if not later or any(group in start.whole for start in later):
         return False
     return later[0].ends.get(group, Position()) < known.position
+
+
+def is_overtaken(starts: Sequence[Start], known: Remembered) -> bool:
+    """Whether a life is known of a node that is none of these, and no earlier than the last of them."""
+    life = known.newest()
+    return bool(life.token) and life.number >= starts[-1].number and all(each.token != life.token for each in starts)

@@ -445,6 +445,15 @@ class RaftNode:
         if self.role is not Role.FOLLOWER:
             self._become_follower(self.term, NO_NODE)
 
+    def forget_again(self) -> None:
+        """This member may have promised more since it heard the others, so it has to hear them again."""
+        self._forgetting.become_whole()
+        self.forget()
+
+    def outwait_leases(self) -> None:
+        """Vote for nobody for an election's time: another copy of this member may have led until now, with a lease."""
+        self._promise.prolong(self._config.election_ticks)
+
     def recollect(self, floor: Position, term: Term, *, may_stand: bool) -> None:
         """All voters that can be known were heard: none of them is in a later term than `term`, and `floor` is the end
         of the best log. It may be told again, as they go on."""
@@ -476,6 +485,12 @@ class RaftNode:
         self._forgetting.distrusted[member] = knows_it
         if not knows_it:
             self._votes.pop(member, None)
+
+    def on_new_life(self, member: NodeId) -> None:
+        """Another member was started again. If it is forgetful already, nobody looks whether it has lost even more, and
+        it no longer knows how far it has caught up: so its leader finds that out anew."""
+        if self.leader is not None and member in self.distrusted:
+            self.leader.begin_anew(member)
 
     def trust(self, member: NodeId) -> None:
         """Another member is whole again."""

@@ -335,6 +335,20 @@ def test_what_may_have_been_said_long_ago_is_no_time_to_begin_with(settled: Flee
     assert node.clocks.now_ms() == true_ms(settled) + HOUR_MS
 
 
+def test_a_leader_s_word_that_may_be_old_is_not_the_last_word_on_the_time(settled: Fleet) -> None:
+    """A node that was held up reads what its leader said seconds ago, and then the leader is gone."""
+    clocks, word = settled[3].node.clocks, settled[1].node.clocks.word()
+    old = ClockWord(word.wall_ms - 2400, word.steady_ms - 2400, word.state_ms - 2400, epoch=word.epoch)
+    clocks.state.is_set = False
+    clocks.on_leader_word(old, is_late=True)
+    assert clocks.now_ms() == word.state_ms
+    clocks.state.set(word.state_ms * MS, settled[3].clock.ns)
+    clocks.epoch = word.epoch + 1
+    clocks.on_leader_word(old, is_late=True)
+    clocks.on_word(NodeId(2), word)
+    assert clocks.now_ms() == word.state_ms
+
+
 def alone(world: World, milliseconds: int) -> None:
     """Time passes for a node alone, with its Raft clock."""
     for _ in range(milliseconds // RAFT_TICK_MS):

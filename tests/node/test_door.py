@@ -152,6 +152,21 @@ def test_what_was_on_its_way_for_long_is_no_sign_of_life(fleet: Fleet) -> None:
     assert answer_of(second) == "b'OK'"
 
 
+def test_who_echoes_late_is_not_taken_for_silent_and_keeps_its_place(fleet: Fleet) -> None:
+    here = fleet[1]
+    first = greet(node(2, "first"), here)
+    beats: list[int] = []
+    for ticks in range(150):
+        if ticks == 60:
+            second = greet(node(2, "second"), here)
+        pass_ticks(here, TICK_MS)
+        beats.append(beat_of(here, 2))
+        if ticks >= 50 and not first.closed:
+            speak(first, {}, echo=beats[-50])
+    assert answer_of(second).startswith(OUTCAST)
+    assert not first.closed
+
+
 def test_an_echo_of_an_earlier_process_s_beat_is_none(fleet: Fleet) -> None:
     here = fleet[1]
     first = greet(node(2, "first"), here)

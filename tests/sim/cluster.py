@@ -124,9 +124,9 @@ class Cluster:
     # Looking.
 
     def machine_of(self, node: NodeId) -> Machine | None:
-        """The machine that a node is on; of two copies the first."""
+        """The machine that a node is on; of two copies the first that does not stand by."""
         for machine in self.machines.values():
-            if machine.disk.identity is not None and machine.disk.identity.node == node:
+            if machine.disk.identity is not None and machine.disk.identity.node == node and not machine.stands_by:
                 return machine
         return None
 

@@ -5,6 +5,9 @@ time, and one without which a majority still has everything.
 
 Or a copy of a directory is started beside the node that has it. That is done in a lull, when all others hear that node:
 before somebody has heard both, a copy cannot be told from the node (`node.door`). It is the copy that must stop, soon.
+
+Or the copy *stands in* while the machine is suspended, and the two take turns. Then neither can be refused, and each
+has forgotten what the other acknowledged meanwhile. At each turn a third node lacks that too, and the leader is away.
 """
 
 from __future__ import annotations
@@ -26,6 +29,9 @@ ASK_AGAIN_NS = 3 * SECOND
 COPY_NS = 8 * SECOND
 """How long a copy of a directory may run at most."""
 MOST_NODES = 5
+TURN_NS = 60 * SECOND
+"""How long a copy that stands in, or its original, may take to catch up."""
+LOOK_NS = SECOND // 4
 
 
 class DirectoryChaos:
@@ -105,6 +111,9 @@ class DirectoryChaos:
         cluster.on_leader = cluster.on_vote = None
         self._tell(f"a copy of the directory of m{machine.number} is started on m{twin.number}")
         twin.start()
+        if self._random.random() < 0.5 and len(members) > 2 and self._can_be_spared(machine):
+            self._take_turn(twin, machine, self._random.choice((1, 3)), then)
+            return True
 
         def end(_: object) -> None:
             self.copied = None
@@ -116,6 +125,55 @@ class DirectoryChaos:
 
         cluster.events.after(COPY_NS, end)
         return True
+
+    def _take_turn(self, comes: Machine, goes: Machine, turns_left: int, then: Callable[[object], None]) -> None:
+        """One of two machines with the same node is suspended, or in the last turn switched off, and the other runs."""
+        cluster = self._cluster
+        self._tell(f"m{comes.number} takes the place of m{goes.number}")
+        comes.forgotten, comes.stands_by, goes.stands_by = dict(goes.disk.logs), False, True
+        goes.forgotten = {}
+        goes.pause()
+        if not turns_left:
+            goes.kill()
+            goes.disk.identity = None
+        comes.resume()
+        ends_ns = cluster.events.now_ns + TURN_NS
+
+        def look(_: object) -> None:
+            if comes.up and comes.catches_up() and comes.id in cluster.members():
+                require(cluster.events.now_ns < ends_ns, f"m{comes.number} does not catch up in its copy's place")
+                cluster.events.after(LOOK_NS, look)
+            elif turns_left:
+                self._leave_one_behind(comes, lambda: self._take_turn(goes, comes, turns_left - 1, then))
+            else:
+                self.copied = None
+                then(None)
+
+        cluster.events.after(LOOK_NS, look)
+
+    def _leave_one_behind(self, machine: Machine, then: Callable[[], None]) -> None:
+        """A follower is cut off while a machine goes on acknowledging. `then` comes when it is back, and the leader is
+        away for a while."""
+        cluster, network = self._cluster, self._cluster.network
+        leader = cluster.leader()
+        others = [each for each in cluster.up() if each.id != machine.id and each is not leader]
+        if leader is None or leader is machine or not others:
+            then()
+            return
+        behind = self._random.choice(others)
+        for other in (leader, machine):
+            cluster.cut(behind.number, other.number)
+
+        def leader_goes(_: object) -> None:
+            for other in (leader, machine):
+                for connection in network.between(behind.number, other.number):
+                    connection.break_()
+                cluster.heal(behind.number, other.number)
+            leader.kill()
+            cluster.events.after(self._random.randint(3 * SECOND, 8 * SECOND), lambda _: leader.start())
+            then()
+
+        cluster.events.after(self._random.randint(SECOND // 2, 2 * SECOND), leader_goes)
 
     def _have_removed(self, node: NodeId) -> None:
         """Ask for it until it is done, also when the chaos is over."""

@@ -151,6 +151,8 @@ class Machine:
         """Its disk was put back: of each group the log that it had, until it is an ordinary member again."""
         self.outcast = False
         """It was told that it is of the cluster no more: nobody starts it again."""
+        self.stands_by = False
+        """It is suspended, and a copy of its directory has its place: nobody but that chaos resumes it."""
         self.buried: dict[GroupId, MemoryStorage] = {}
         """What it had when its directory was damaged for good: who was told of it may still count on it."""
         self.inline = False
@@ -424,7 +426,7 @@ class Machine:
 
     def resume(self) -> None:
         """It goes on: what has come meanwhile is there at once, and is read before Raft's clock ticks."""
-        if not self.paused:
+        if not self.paused or self.stands_by:
             return
         self.paused = self.held_up = False
         if not self.up:
@@ -801,6 +803,11 @@ class Machine:
             if all(whole):
                 self.forgotten = {}
         return bool(self.forgotten)
+
+    def catches_up(self) -> bool:
+        """Whether it has forgotten something of a group that it is still in."""
+        held = [(group, raft) for group, raft in self.rafts() if not raft.conf.is_unknown]
+        return self.forgets() and any(raft.forgetful or not self._has_caught_up(group) for group, raft in held)
 
     def _has_caught_up(self, group: GroupId) -> bool:
         if group not in self.forgotten or group not in self.disk.kept:

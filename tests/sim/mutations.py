@@ -87,6 +87,9 @@ MUTATIONS = (
     Mutation("copies-are-let-in", "a second copy of a directory is let in beside the first", (
         ("node/door.py", "if self._rival(peer, life) is not None or self._elsewhere(peer, life):", "if False:"),
     ), only="copy"),
+    Mutation("overtaken-goes-on", "a process whose place a copy has had goes by what it had heard before", (
+        ("node/memory.py", "and is_overtaken(self._lives.starts, told.of_you):", "and False:"),
+    ), only="copy"),
     Mutation("everysec-forgets-votes", "with appendfsync everysec a term and a vote are not synced either", (
         ("node/replica.py", 'appendfsync == "always" or self.ready.changes_vote', 'appendfsync == "always"'),
     )),
