@@ -199,6 +199,7 @@ class Incoming:
     def on_peer_lost(self, peer: NodeId) -> None:
         """The link from a node is lost: what it has sent, including answers, may never arrive."""
         self._node.resting.on_link(peer)
+        self._node.liveness.on_drained(peer)
         self._node.observer.elsewhere.on_lost(peer)
         for side in self._node.sides:
             side.guests.on_link_lost(peer)

@@ -131,7 +131,7 @@ class Liveness:
                 raft.hear_pulse(peer, raft.term, raft.leader_id)
 
     def on_drained(self, peer: NodeId) -> None:
-        """All bytes that have come from a node were whole frames."""
+        """No frame of a node is unfinished: all bytes that have come were whole frames, or its link has ended."""
         self._of(peer).frame_began_ns = 0
 
     def tick(self) -> None:

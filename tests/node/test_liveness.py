@@ -163,3 +163,13 @@ def test_frames_in_pieces_from_a_leader_that_was_put_back_keep_nobody_from_an_el
             fleet[node].node.liveness.on_bytes(NodeId(1))
         fleet.pass_time(200)
     assert fleet.leader() != 1
+
+
+def test_a_frame_that_was_unfinished_when_a_link_ended_excuses_nothing_on_the_next() -> None:
+    fleet = leading()
+    fleet.cut(1)
+    for _ in range(8):
+        fleet[2].node.liveness.on_bytes(ONE)
+        fleet[2].node.incoming.on_peer_lost(ONE)
+        fleet.pass_time(200, paused=(1, 3))
+    assert fleet[2].node.shard.raft.leader_id != ONE

@@ -128,6 +128,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         self.has_begun = False
         """Whether faults are injected: where there is only load, not before the leaders are where they should be."""
         self._changing = False
+        self._missed_ns = 0
         self.copied = None
         self._copy_ns = 0
         """When a copy of a directory may be started beside its node again."""
@@ -961,7 +962,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
     def _do_change_members(self) -> bool:
         """A node joins and one is removed, or replaced; one change at a time."""
         cluster, random = self._cluster, self._random
-        if self._changing:
+        if self._changing or cluster.events.now_ns < self._missed_ns:
             return False
         members = cluster.members()
         machine = self._some()

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 ASK_AGAIN_NS = 3 * SECOND
+MISSED_NS = 5 * SECOND
 COPY_NS = 8 * SECOND
 """How long a copy of a directory may run at most."""
 MOST_NODES = 5
@@ -40,6 +41,9 @@ class DirectoryChaos:
     _cluster: Cluster
     _random: Random
     stopped: bool
+    _changing: bool
+    _missed_ns: int
+    """When all know that the node is silent whose directory was damaged last."""
     copied: Machine | None
     """The machine beside which a copy of its directory runs."""
 
@@ -80,9 +84,12 @@ class DirectoryChaos:
 
     def _do_damage(self) -> bool:
         machine = self._some()
-        if machine is None or not self._can_be_spared(machine):
+        if machine is None or self._changing or not self._can_be_spared(machine):
             return False
+        if any(each.node.config.table.leaving() for each in self._cluster.up()):
+            return False  # three voters may be about to become two, of which none can be spared
         node = machine.id
+        self._missed_ns = self._cluster.events.now_ns + MISSED_NS
         machine.buried = dict(machine.disk.kept)
         machine.kill(power=self._random.random() < 0.5)
         machine.outcast, machine.forgotten = True, {}
