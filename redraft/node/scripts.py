@@ -15,6 +15,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from itertools import chain, groupby, islice
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
 from redraft.commands import errors, parse
@@ -34,6 +36,7 @@ from redraft.node.session import Session
 from redraft.resp.parser import RequestParser
 from redraft.scripting.interpreter import Interpreter
 from redraft.scripting.state import AT_ONCE, Series
+from redraft.shard.executor import RUN_NS
 from redraft.shard.trial import Trial
 
 if TYPE_CHECKING:
@@ -247,12 +250,15 @@ class Scripts:
     def _series(
         self, trial: Trial, argvs: list[list[bytes]], sha: str, function: str | None, flags: frozenset[str] | None
     ) -> list[Any] | None:
-        if self._node.observer.monitors or not self.surely_has_room() or (series := _maybe_series(argvs)) is None:
+        if self._node.observer.monitors or not self.surely_has_room() or len(alike := _alike(argvs)) < 2:
             return None
+        words, blind = list(chain.from_iterable(map(_WORDS, alike))), None
         if flags:
             self._admit(flags)
         elif self.blind is not None and self.check_keys is None and not trial.keyspace.waiters:
-            series = series._replace(blind=self.blind.name.encode())  # nothing can refuse it, or come between two
+            blind = self.blind.name.encode()  # nothing can refuse it, or come between two
+        key_count, monotonic_ns = _FEW[argvs[0][2]], self._node.clock.monotonic_ns
+        series = Series(len(alike), key_count, words, monotonic_ns, RUN_NS, trial.on_last_call, blind)
         try:
             call = self._confined(WritingCall(self, trial, flags or NO_FLAGS, argvs), flags, argvs)
             return self._interpreter.run_series(sha, function, series, call)
@@ -372,19 +378,17 @@ class Scripts:
 
 _FEW = {b"%d" % count: count for count in range(32)}
 MANY = 1 << 62
+_SCRIPT_AND_KEY_COUNT = itemgetter(1, 2)
+_WORDS = itemgetter(slice(3, None))
 
 
-def _maybe_series(argvs: list[list[bytes]]) -> Series | None:
-    """The first calls, if several name the same script with as many keys and arguments."""
-    name, keys, size = argvs[0][1], argvs[0][2], len(argvs[0])
-    words: list[bytes] = []
-    calls = 0
-    for argv in argvs[: AT_ONCE // max(1, size - 3)]:
-        if len(argv) != size or argv[1] != name or argv[2] != keys:
-            break
-        words += argv[3:]
-        calls += 1
-    return Series(calls, _FEW[keys], words) if calls > 1 and 3 + _FEW.get(keys, MANY) <= size else None
+def _alike(argvs: list[list[bytes]]) -> list[list[bytes]]:
+    """The first calls that name the same script with as many keys and arguments, as far as they fit into a series."""
+    size = len(argvs[0])
+    if 3 + _FEW.get(argvs[0][2], MANY) > size or size - 3 > AT_ONCE:
+        return []
+    _, equally_long = next(groupby(islice(argvs, AT_ONCE // max(1, size - 3)), len))
+    return list(next(groupby(equally_long, _SCRIPT_AND_KEY_COUNT))[1])
 
 
 def _would_wait(argv: list[bytes]) -> bool:

@@ -166,10 +166,13 @@ local keys, argv = {}, {} -- what came in portions
 -- A series is one script that is called again and again, with `key_count` keys among `width` words each time. Each
 -- answer is a string, a number, true for the status OK, or false for what comes next in `parts`.
 local answers
+local began_ns -- when its last call has begun
 
-local function run_series(script, is_function, calls, key_count, width, most_kb, words)
-  local before = 0
+local function run_series(script, is_function, calls, key_count, width, most_kb, clock, most_ns, words)
+  local before, now_ns = 0, clock()
+  local ends_ns = now_ns + most_ns
   for place = 1, calls do
+    began_ns = now_ns
     private.place, private.protocol = place, 2
     local keys_now = key_count == 1 and {words[before + 1]} or {unpack(words, before + 1, before + key_count)}
     local argv_now = width == key_count + 1 and {words[before + width]}
@@ -190,7 +193,8 @@ local function run_series(script, is_function, calls, key_count, width, most_kb,
     end
     answers[place], before = value, before + width
     if private.has_coroutines then private.forget_coroutines() end
-    if gcinfo() > most_kb then return end
+    now_ns = clock()
+    if now_ns >= ends_ns or gcinfo() > most_kb then return end
   end
 end
 
@@ -222,26 +226,27 @@ return {
     count = 0
     return whole(finished(xpcall(answer, explain)))
   end,
-  -- Ends with the first call that fails, and answers its error; or early, when more than `most_kb` are in use.
-  run_series = function(sha, name, calls, key_count, width, most_kb, blind, ...)
+  -- Ends with the first call that fails, and answers its error; or early, when more than `most_kb` are in use or
+  -- `most_ns` have passed.
+  run_series = function(sha, name, calls, key_count, width, most_kb, clock, most_ns, blind, ...)
     private.begin()
     private.begin_keeping(blind)
     parts, count, answers = {}, 0, {}
     local script, words = name and private.function_of(sha, name) or scripts[sha], {...}
     return finished(xpcall(function()
-      return run_series(script, name, calls, key_count, width, most_kb, words)
+      return run_series(script, name, calls, key_count, width, most_kb, clock, most_ns, words)
     end, explain))
   end,
   end_series = function()
     private.hand_over()
     private.begin_keeping(nil)
   end,
-  -- How many parts the last series has left, and an answer for each call that it has begun.
+  -- How many parts the last series has left, when its last call has begun, and an answer for each call that has.
   answers = function()
-    local all, begun = answers or {}, private.place
+    local all, begun, last_ns = answers or {}, private.place, began_ns
     private.begin()
-    answers = nil
-    return count or 0, unpack(all, 1, begun)
+    answers, began_ns = nil, nil
+    return count or 0, last_ns, unpack(all, 1, begun)
   end,
   load = private.load_library,
   more = take,

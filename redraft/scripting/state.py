@@ -9,7 +9,8 @@ No exception may pass through Lua either: scripts could catch it, and reach all 
 raises is kept here, the script is stopped, and it is raised when Lua has returned.
 
 To cross the border takes longer than most scripts do. So calls of one script that follow each other cross it together,
-as a *series*; the host hears that another has begun when that first asks it something.
+as a *series*; the host hears that another has begun when that first asks it something. Lua looks at the clock
+behind each call, and ends the series when its time is over: so only its last call can have taken long.
 """
 
 from __future__ import annotations
@@ -72,6 +73,11 @@ class Series(NamedTuple):
     """How many keys each call has."""
     words: list[bytes]
     """The keys and arguments of the first call, then those of the second, and so on."""
+    monotonic_ns: Callable[[], int]
+    most_ns: int
+    """No further call begins when the series has taken so long."""
+    on_last_call: Callable[[int], None]
+    """Is told, when the series has ended, at what time its last call began."""
     blind: bytes | None = None
     """The name, in lower case, of a command whose calls the host takes later (`Host.write_blindly`)."""
 
@@ -196,12 +202,13 @@ class State:
         return answer
 
     def run_series(self, sha: bytes, function: bytes | None, series: Series, host: Host) -> list[Any]:
-        """As `run` for the first calls of a series: it ends with one that fails, and when the answers take much memory.
+        """As `run` for the first calls of a series: it ends with one that fails, when the answers take much memory,
+        and when its time is over.
 
         Answers what those have answered; for the last one that may be a `Failed`, or what the host has raised. Answers
         nothing where there is little room for the words.
         """
-        calls, key_count, words, blind = series
+        calls, key_count, words, monotonic_ns, most_ns, on_last_call, blind = series
         most_bytes = self._used_bytes() + SERIES_BYTES
         if sum(map(len, words)) > SERIES_BYTES // 2 or most_bytes + ROOM_BYTES > self._half:
             return []
@@ -209,8 +216,9 @@ class State:
         self._collect_at = self._half
         try:
             failed = self._run_series(
-                sha, function, calls, key_count, len(words) // calls, most_bytes >> 10, blind, *words
-            )
+                sha, function, calls, key_count, len(words) // calls, most_bytes >> 10, monotonic_ns, most_ns, blind,
+                *words,
+            )  # fmt: skip
         except LuaMemoryError:
             self.exhausted = True
             failed = _FAILED, OUT_OF_MEMORY
@@ -218,10 +226,12 @@ class State:
         self._collect_at = 1 << 62  # a collection would bring the limit back
         self._end_series()
         self._host, self._place, self._blind_words = None, 1, 0
-        count, *answers = self._answers()
+        count, began_ns, *answers = self._answers()
         parts = self._all_parts([], count)
         self._runtime.set_max_memory(self._memory_limit)
         self._collect_at = self._half
+        if began_ns is not None:
+            on_last_call(int(began_ns))
         if failed is None and not self._failure:
             return from_series(answers, parts)
         return [*from_series(answers[:-1], parts), self._failure or Failed(*failed[1:])]

@@ -90,16 +90,13 @@ class TrialContext(Context):
 class _TriedRun(msgspec.Struct):
     """A run of scripts while it is tried."""
 
-    command: Command
-    argvs: list[list[bytes]]
     database: int
-    takers: Takers
     waiters: Sized
     """Those who wait for elements: they are served between two scripts."""
     started_ns: int
-    """When the call began that is executed now."""
+    """When the last call began whose start is known."""
     position: int = 0
-    """Which call that is."""
+    """Which call is executed now."""
     replies: list[Reply] = []
     effects: list[list[Effect]] = []
 
@@ -181,7 +178,7 @@ class Trial:
     ) -> tuple[list[list[Effect]], list[Reply]]:
         """Execute a run of scripts; their effects, script by script, and their replies."""
         first_ns = self._monotonic_ns()
-        run = self._run = _TriedRun(command, argvs, database, takers, self.keyspace.waiters.by_place, first_ns)
+        run = self._run = _TriedRun(database, self.keyspace.waiters.by_place, first_ns)
         replies = run.replies
         is_in_bulk = command.run is not None and self._earnest.slow_ns >= RUN_NS
         self._executor.enter_transaction(inside=True)
@@ -189,6 +186,10 @@ class Trial:
             self.begin_call(0)
             some = self._attempt_some(command, argvs[done : done + BULK]) if is_in_bulk else None
             replies += some or [self.attempt(command, argvs[done])]
+            now_ns, last = self._monotonic_ns(), len(replies) - 1
+            if now_ns - run.started_ns >= self._earnest.slow_ns:
+                self._tell_slow(taker_of(takers, last), command, argvs[last], now_ns - run.started_ns)
+            run.started_ns = now_ns
         self.begin_call(0)
         self._executor.enter_transaction(inside=False)
         del self._run
@@ -214,18 +215,20 @@ class Trial:
     def begin_call(self, position: int) -> None:
         """A call of a run has ended, and another begins. A bulk form says this before a call other than its first one
         does anything here; `position` is that among the calls which it was given."""
-        run, now_ns = self._run, self._monotonic_ns()
-        if now_ns - run.started_ns >= self._earnest.slow_ns and run.effects:
-            owner = taker_of(run.takers, run.position)
-            self._tell_slow(owner, run.command, run.argvs[run.position], now_ns - run.started_ns)
+        run = self._run
         if run.waiters:
             self.catch_up()
             self._executor.enter_transaction(inside=False)
             self._executor.enter_transaction(inside=True)
-        run.position, run.started_ns = len(run.replies) + position, now_ns
+        run.position = len(run.replies) + position
         self.database = run.database
         self._effects = []
         run.effects.append(self._effects)
+
+    def on_last_call(self, began_ns: int) -> None:
+        """A bulk form says when the last call began that it has executed. It begins none when it has taken `RUN_NS`,
+        so no earlier one was slow."""
+        self._run.started_ns = began_ns
 
     def _tell_slow(self, owner: object, command: Command, argv: list[bytes], took_ns: int) -> None:
         if self._earnest.on_slow is not None:

@@ -210,3 +210,16 @@ def test_each_blind_write_is_done_once_and_in_its_place_wherever_the_hook_falls(
         assert replies == [None if number % 2 else number + 1 for number in numbers]
         assert client("MGET", *range(200)) == [b"%d" % (number | 1) for number in numbers]
     assert b"cmdstat_set:calls=3000," in client("INFO commandstats")
+
+
+@pytest.mark.parametrize("deed", ["return 1", SET, "return redis.call('INCR', KEYS[1])"])
+def test_slowlog_names_the_call_that_was_slow_before_it_asked_anything(
+    world: World, client: Client, monkeypatch: pytest.MonkeyPatch, deed: str
+) -> None:
+    def take_long(*_: object) -> None:
+        world.clock.ns += 20_000_000
+
+    monkeypatch.setattr(WritingCall, "log", take_long)
+    head = known(client, f"if ARGV[1] == 'x' then redis.log(0, 'x') end {deed}")
+    together(client, [(*head, 1, "k", word) for word in "1234x567"])
+    assert [(entry[2], entry[3][-1]) for entry in client("SLOWLOG GET")] == [(20_000, b"x")]
