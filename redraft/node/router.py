@@ -256,6 +256,9 @@ class Router:
         node = self._node
         if node.watches.watchers:
             return False
+        if session.segments and node.shard.scripts_wait_ahead():
+            session.backlog.extend(commands)  # with these behind them, earlier ones could not be taken back (`turns`)
+            return True
         if len(commands) > 1 and len(commands) > (most := node.turns.most(command)):
             session.backlog.extend(commands[most:])
             node.turns.rest(session)

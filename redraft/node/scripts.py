@@ -32,7 +32,8 @@ from redraft.node.guests import NO_LIMITS
 from redraft.node.permission import LEADER
 from redraft.node.script_calls import NOT_ALLOWED, Call, ReadingCall, ShownReadingCall, ShownWritingCall, WritingCall
 from redraft.node.script_slot import OneSlotCall
-from redraft.node.session import Session
+from redraft.node.session import Segment, Session
+from redraft.node.turns import TURN_NS
 from redraft.resp.parser import RequestParser
 from redraft.scripting.interpreter import Interpreter
 from redraft.scripting.state import AT_ONCE, Series
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from redraft.node.room import Room
     from redraft.node.router import Router
     from redraft.node.seen_scripts import SeenScripts
+    from redraft.node.turns import Turns
     from redraft.node.watches import Watches
     from redraft.scripting.library import Library as Functions
     from redraft.scripting.script import Script
@@ -84,6 +86,7 @@ class Host(Protocol):
     settings: Settings
     shard: Shard
     table: CommandTable
+    turns: Turns
     watches: Watches
 
     def state_us(self) -> int: ...
@@ -370,6 +373,15 @@ class Scripts:
     def on_tried(self, batch: Batch) -> None:
         """The scripts of a batch were tried: it is known which keys it will change."""
         self._node.watches.on_tried(batch)
+
+    def end_turn(self, owner: object, spent_ns: int, take_out: Callable[[], list[list[bytes]]]) -> bool:
+        """Whether a client's scripts have had their turn of a trial. Its later calls wait for the next one, unless
+        monitors were shown them already."""
+        if spent_ns < TURN_NS:
+            return False
+        if type(owner) is Segment and not self._node.observer.monitors:
+            self._node.turns.take_back(owner, take_out)
+        return True
 
     def foretell(self, command: Command, argv: list[bytes]) -> int:
         """How many clients will hear what a script publishes, which it does when what it wrote can be seen."""

@@ -11,6 +11,10 @@ millisecond has five of them in an entry, not a thousand. The average says nothi
 values (SORT, SUNIONSTORE): that is charged by their sizes, and one of large values waits until its client's earlier
 writes are done. Nor does it of reads that Redis does not call fast: the first of a run is timed by itself.
 
+Nor does it of scripts, whose time depends on their arguments. So they are timed when they are tried (`shard.trial`),
+and what is left when they have taken a turn goes back to the backlog (`take_back`). That is possible as long as nothing
+that the client has sent behind them is logged, answered or of another batch.
+
 The parser takes all that it is given, so it is given a piece at a time: a large one where hiredis parses it, a small
 one of inline commands, of which there may be one in every two bytes, and before AUTH.
 
@@ -29,7 +33,7 @@ from redraft.commands.traits import WALKS_VALUES
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.desk import Desk
-from redraft.node.session import Session
+from redraft.node.session import Segment, Session
 from redraft.often import Often
 from redraft.settings import Settings
 
@@ -127,6 +131,15 @@ class Turns:
     def rest(self, session: Session) -> None:
         """A session has had its turn: it goes on in the next tick."""
         self._resting[session] = None
+
+    def take_back(self, segment: Segment, take_out: Callable[[], list[list[bytes]]]) -> None:
+        """A session has had its turn while the batch of a segment is tried. If it has nothing under way behind that
+        segment, it goes on in the next tick with the commands that `take_out` takes out of the batch."""
+        session = segment.session
+        is_last = bool(session.segments) and session.segments[-1] is segment and session.blocked is None
+        if is_last and session.plain and session.whole is None and (commands := take_out()):
+            session.backlog.extendleft(reversed(commands))
+            self.rest(session)
 
     def rests(self, session: Session) -> bool:
         """Whether a session waits for its next turn."""

@@ -246,6 +246,22 @@ class Batch:
         self.writes += len(argvs)
         self.logged_bytes += size
 
+    def take_out(self, owner: Any, item: int, position: int) -> list[list[bytes]]:
+        """Take out, and return in order, all that an owner has from a position of an item on. Nothing is taken unless
+        all of it is reads and calls that are still to be tried, which have no fragments. O(calls behind that place)."""
+        later = [at for at in range(item, len(self.items)) if any(each is owner for each, _ in self.items[at].takers)]
+        for at in later:
+            command = self.items[at].command
+            if not isinstance(command, Command) or not (command.tried or command.kind is Kind.DATA_READ):
+                return []
+        taken: list[list[bytes]] = []
+        for at in later:
+            run = self.items[at]
+            taken += _take_out(run, owner, position if at == item else 0)
+            if not run.argvs:  # items keep their positions
+                self.items[at] = Run(NOT_DONE, [[]], run.database, [(None, 1)])
+        return taken
+
     def _try_last(self) -> None:
         self.tried.append(Tried(len(self.items) - 1, len(self.fragments), self.database))
         self.fragments.append(b"")
@@ -280,3 +296,21 @@ class Batch:
         self.database = database
         self.fragments.append(entry.select(database))
         self.logged += 1
+
+
+def _take_out(run: Run, owner: Any, position: int) -> list[list[bytes]]:
+    """Take an owner's calls out of a run, from a position on."""
+    taken: list[list[bytes]] = []
+    argvs: list[list[bytes]] = []
+    takers: Takers = []
+    start = 0
+    for each, count in run.takers:
+        kept = min(count, max(0, position - start)) if each is owner else count
+        if kept:
+            argvs += run.argvs[start : start + kept]
+            takers.append((each, kept))
+        taken += run.argvs[start + kept : start + count]
+        start += count
+    run.argvs[:] = argvs
+    run.takers[:] = takers
+    return taken

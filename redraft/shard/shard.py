@@ -314,7 +314,7 @@ class Shard:
                 break
             self._time_ms = max(self._time_ms, now_ms)
             try:
-                data = batch.data or self._encode(batch)
+                data = batch.data or self._encode(batch, has_turns=not everything)
             except GivenUpError:
                 outcomes.append(_refused(batch, NOT_PROPOSED))
                 continue
@@ -338,7 +338,7 @@ class Shard:
             self._in_flight.append(batch)
         return outcomes
 
-    def _encode(self, batch: Batch) -> bytes:
+    def _encode(self, batch: Batch, *, has_turns: bool) -> bytes:
         """The data of a batch's entry; empty where its scripts have written nothing, and it needs none. Raises
         GivenUpError."""
         seed = self._seeds.getrandbits(64)
@@ -346,7 +346,7 @@ class Shard:
         if not batch.tried:
             return batch.encode(self._time_ms, seed)
         started_ns = self._monotonic_ns()
-        self.trial.hold(batch, self._time_ms, seed)
+        self.trial.hold(batch, self._time_ms, seed, has_turns=has_turns)
         self.tries_no_more = self._monotonic_ns() - started_ns >= TRIAL_NS
         if batch.logged or self._falls_due():
             batch.data = batch.encode(self._time_ms, seed)

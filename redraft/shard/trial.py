@@ -19,10 +19,15 @@ Scripts that wrote once each, one behind the other, are logged and executed like
 The reply of a blind write (`Command.blind_argc`) is known beforehand. So the trial executes it only when something
 looks at the keyspace afterwards, and those at its end neither need to be done nor to be undone.
 
+What a script takes is known only afterwards, too. So the trial counts the time of each owner, and the node may take
+the later calls of one whose turn is over out of the batch (`node.turns`).
+
 A node that stops may end a script that takes long. Then nothing is executed of its batch: a script is done whole, as
 far as it goes by itself, or not at all.
 
 What this leaves out: the language of the scripts. A tried command's handler gets the `Trial` as its context.
+
+The file is long because what a script calls, and how its batch is tried, change the same state.
 """
 
 from __future__ import annotations
@@ -44,7 +49,7 @@ from redraft.keyspace.trial import KeyspaceTrial
 from redraft.resp.encoder import ENCODED_OK, encode
 from redraft.resp.reply import OK
 from redraft.shard import entry
-from redraft.shard.batch import NOT_DONE, Batch, Repetition, Takers, Transaction, TransactionStep
+from redraft.shard.batch import NOT_DONE, Batch, Repetition, Transaction, TransactionStep
 from redraft.shard.effects import Effect, Part, logged, parts_of
 from redraft.shard.executor import RUN_NS, Executor, taker_of
 from redraft.shard.used_keys import note
@@ -69,6 +74,10 @@ class Surroundings(Protocol):
 
     def on_tried(self, batch: Batch) -> None:
         """It is known which keys a batch will change."""
+
+    def end_turn(self, owner: object, spent_ns: int, take_out: Callable[[], list[list[bytes]]]) -> bool:
+        """The scripts of an owner have taken so long. Returns whether its turn is over; then the node may have called
+        `take_out`, which takes its later calls out of the batch, and returns them."""
 
 
 class TrialContext(Context):
@@ -124,11 +133,16 @@ class Trial:
         self._effects: list[Effect] = []
         self._blind: list[Effect] = []
         """Blind writes that are not executed yet."""
+        self._spent_ns: dict[object, int] = {}
+        """What the scripts of each owner have taken in this trial."""
+        self._uncharged_ns = 0
+        """What scripts have taken since an owner was last charged."""
 
     # A batch.
 
-    def hold(self, batch: Batch, time_ms: int, seed: int) -> None:
-        """Execute a batch on trial, and complete what is to be logged of it. Raises GivenUpError."""
+    def hold(self, batch: Batch, time_ms: int, seed: int, *, has_turns: bool) -> None:
+        """Execute a batch on trial, and complete what is to be logged of it. `has_turns`: calls may be left for a later
+        batch. Raises GivenUpError."""
         executor = self._executor
         executor.install_keyspace(self._earnest.keyspace)
         executor.read_context.uses = self._earnest.uses
@@ -136,8 +150,8 @@ class Trial:
         self._undo = KeyspaceTrial(self._earnest.keyspace)
         try:
             executor.begin(entry.EntryHeader(time_ms, seed))
-            for position, run in enumerate(batch.items[: batch.tried[-1].item + 1]):
-                command, argvs, database, takers = run
+            for position in range(batch.tried[-1].item + 1):
+                command, argvs, database, takers = run = batch.items[position]
                 self.catch_up()
                 if position in tried:
                     if isinstance(command, Transaction) and self._is_spoiled(command, time_ms):
@@ -145,9 +159,10 @@ class Trial:
                         batch.items[position] = run._replace(command=NOT_DONE)
                     elif isinstance(command, Transaction):
                         parts = [Part(self._transaction(command, takers[0][0]), is_run=False)]
+                    elif isinstance(command, Repetition):
+                        parts = []  # all its calls were taken out
                     else:
-                        assert isinstance(command, Command)
-                        scripts, replies = self._scripts(command, argvs, database, takers)
+                        scripts, replies = self._scripts(command, batch, position, has_turns=has_turns)
                         parts = parts_of(scripts)
                         repeat = partial(self._repeat, parts, replies)
                         batch.items[position] = run._replace(command=Repetition(repeat))
@@ -162,7 +177,7 @@ class Trial:
                     raise GivenUpError
             self._undo.unexecuted = {(each.database, each.argv[each.command.first_key]) for each in self._blind}
         finally:
-            self._blind = []
+            self._blind, self._spent_ns, self._uncharged_ns = [], {}, 0
             self._undo.undo()
             self._context.served = []
         batch.tried = []
@@ -174,9 +189,10 @@ class Trial:
         return transaction.until_ms <= time_ms or any(map(self._undo.has_touched, transaction.watched))
 
     def _scripts(
-        self, command: Command, argvs: list[list[bytes]], database: int, takers: Takers
+        self, command: Command, batch: Batch, item: int, *, has_turns: bool
     ) -> tuple[list[list[Effect]], list[Reply]]:
         """Execute a run of scripts; their effects, script by script, and their replies."""
+        _, argvs, database, takers = batch.items[item]
         first_ns = self._monotonic_ns()
         run = self._run = _TriedRun(database, self.keyspace.waiters.by_place, first_ns)
         replies = run.replies
@@ -184,18 +200,30 @@ class Trial:
         self._executor.enter_transaction(inside=True)
         while (done := len(replies)) < len(argvs):
             self.begin_call(0)
+            began_ns = run.started_ns
             some = self._attempt_some(command, argvs[done : done + BULK]) if is_in_bulk else None
             replies += some or [self.attempt(command, argvs[done])]
             now_ns, last = self._monotonic_ns(), len(replies) - 1
             if now_ns - run.started_ns >= self._earnest.slow_ns:
                 self._tell_slow(taker_of(takers, last), command, argvs[last], now_ns - run.started_ns)
             run.started_ns = now_ns
+            self._uncharged_ns += now_ns - began_ns
+            if self._uncharged_ns >= RUN_NS and has_turns:
+                self._charge(taker_of(takers, last), batch, item, last + 1)
         self.begin_call(0)
         self._executor.enter_transaction(inside=False)
         del self._run
         self._note_uses(command, argvs, database)
         self._count(command, argvs, replies, run.started_ns - first_ns)
         return run.effects, replies
+
+    def _charge(self, owner: object, batch: Batch, item: int, position: int) -> None:
+        """Charge the last millisecond or so to the owner of the call that has just ended, before a position of an item.
+        To find the owner of each call would take longer than most do."""
+        spent_ns = self._spent_ns.pop(owner, 0) + self._uncharged_ns
+        self._uncharged_ns = 0
+        if not self.surroundings.end_turn(owner, spent_ns, partial(batch.take_out, owner, item, position)):
+            self._spent_ns[owner] = spent_ns
 
     def _attempt_some(self, command: Command, argvs: list[list[bytes]]) -> list[Reply] | None:
         """Execute the leading calls by their command's bulk form, and return their replies; None if it does not

@@ -78,6 +78,9 @@ class Member:
     def on_tried(self, batch: Batch) -> None:
         pass
 
+    def end_turn(self, owner: object, spent_ns: int, take_out: object) -> bool:
+        return False
+
     def lead(self) -> Member:
         """Win the election, which takes in all that the log holds."""
         self.raft.campaign()
