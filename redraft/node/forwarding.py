@@ -15,7 +15,7 @@ A node that waits for a leader, for its own lease or for its successor holds req
 CLUSTERDOWN. But while it leads itself it waits as long as it leads, and for a leader whose pulse excuses it
 (`liveness`) as long as that does. Once a request has waited for a leader in vain, others are told so at the next tick,
 until there is one: libraries send all that a process wants over one connection, and what other shards have would wait
-behind them.
+behind them. Scripts with the flag `allow-stale` then run here instead (`resolver`).
 
 Invariants: a session has at most one request, and is blocked while it has one.
 
@@ -120,7 +120,7 @@ class Forwarding:
         """All requests that are not answered, by the session's id."""
         self.held: dict[int, ForwardedRequest] = {}
         """Those of them that were not sent yet, since no leader is known."""
-        self._is_in_vain = False
+        self.is_in_vain = False
         """Whether a request was given up since somebody was last known to lead."""
         self._next_number = 1
         self._granted: deque[ReadState] = deque()
@@ -175,11 +175,11 @@ class Forwarding:
         node = self._node
         now_ns = node.clock.monotonic_ns()
         is_led = node.shard.raft.leader is not None or self._is_reached(node.shard.raft.leader_id)
-        self._is_in_vain = self._is_in_vain and not is_led
+        self.is_in_vain = self.is_in_vain and not is_led
         if node.shard.raft.leader is None and not node.liveness.excuses(node.shard.raft.leader_id):
-            for request in [each for each in self.held.values() if self._is_in_vain or each.deadline_ns <= now_ns]:
-                self._fail(request, NO_LEADER)
-                self._is_in_vain = not is_led
+            for request in [each for each in self.held.values() if self.is_in_vain or each.deadline_ns <= now_ns]:
+                self.is_in_vain = not is_led
+                self._refuse(request)
         for request in self.held.values():
             request.refused_by = NOBODY  # it may have been refused since slots were about to leave, and have not left
         leads = (node.shard.raft.leader_id, node.shard.raft.term)
@@ -188,6 +188,18 @@ class Forwarding:
                 request.last_word_ns = 0  # this node did not know for a moment who leads, as when it lets the shard go
             else:
                 self._fail(request, UNKNOWN_OUTCOME)
+
+    def _refuse(self, request: ForwardedRequest) -> None:
+        """No leader was found for a request. Where it has a script that runs without one, its commands are looked at
+        anew: the others come back in requests of their own."""
+        node, session = self._node, request.session
+        commands = request.commands if request.split is None and not request.is_internal else []
+        if not any(node.resolver.runs_without_data(node.table.lookup_forwarded(argv), argv) for argv in commands):
+            self._fail(request, NO_LEADER)
+            return
+        self._end(request)
+        session.backlog.extendleft(reversed(commands))
+        node.desk.unblock(session, NO_REPLY)
 
     def step(self) -> None:
         """Send what is held back to whoever leads now, or execute it here."""

@@ -15,6 +15,7 @@ that fits counts:
 | `MOVED`    | with `redirect moved` its client is to ask the leader itself (`redirect`) |
 | `HERE`     | MULTI queues it |
 | `OWN_DATA` | a read of which only is demanded that it shows what this node has (`read-consistency stale`, READONLY) |
+| `NO_DATA`  | a script with the flag `allow-stale`, where a leader was waited for in vain; it runs here, without data |
 | `INDEX`    | a read from this node's data, once the leader has said how new they must be (`reads`) |
 | `LEADER`   | all else is forwarded to the leader (`forwarding`), also reads where the shard's data are not here |
 
@@ -54,6 +55,19 @@ if TYPE_CHECKING:
     from redraft.shard.shard import Shard
 
 
+class Waits(Protocol):
+    """Holds commands back until there is a leader."""
+
+    @property
+    def is_in_vain(self) -> bool: ...
+
+
+class KnowsScripts(Protocol):
+    """Knows the flags of scripts."""
+
+    def allows_stale(self, command: Command, argv: list[bytes]) -> bool: ...
+
+
 class Host(Protocol):
     """What this module needs from the node."""
 
@@ -70,6 +84,12 @@ class Host(Protocol):
     steady_ms: int
     table: CommandTable
 
+    @property
+    def forwarding(self) -> Waits: ...
+
+    @property
+    def scripts(self) -> KnowsScripts: ...
+
 
 class Where(enum.Enum):
     """Where a command is executed, or why it is not. The table in the module's docstring explains each value."""
@@ -82,6 +102,7 @@ class Where(enum.Enum):
     HERE = "here"
     MOVED = "moved"
     OWN_DATA = "own data"
+    NO_DATA = "no data"
     INDEX = "index"
     LEADER = "leader"
 
@@ -149,7 +170,11 @@ class Resolver:
                 return Resolved(Where.OWN_DATA, command)
             if node.peers.linked(node.shard.raft.leader_id):
                 return Resolved(Where.INDEX, command)
-        return Resolved(Where.LEADER, command)
+        return Resolved(Where.NO_DATA if self.runs_without_data(command, argv) else Where.LEADER, command)
+
+    def runs_without_data(self, command: Command, argv: list[bytes]) -> bool:
+        """Whether a command is a script that runs here while others are refused for want of a leader."""
+        return self._node.forwarding.is_in_vain and self._node.scripts.allows_stale(command, argv)
 
     def resolve_queue(self, session: Session, queued: Queued, permission: Permission | None) -> Resolved:
         """Like `resolve`, for a whole transaction at its EXEC."""

@@ -16,6 +16,7 @@ The two roads must answer alike, so they stand in one file, which is longer than
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -86,6 +87,12 @@ class Crowd(Protocol):
     def execute(self) -> None: ...
 
 
+class RunsScripts(Protocol):
+    """Runs the scripts that need no leader."""
+
+    def run_without_data(self, command: Command, context: Context, argv: list[bytes]) -> Any: ...
+
+
 class Front(Protocol):
     """Takes commands of sessions to where they belong: a router, or what stands before several (`switch`)."""
 
@@ -124,6 +131,9 @@ class Host(Protocol):
 
     @property
     def crowd(self) -> Crowd: ...
+
+    @property
+    def scripts(self) -> RunsScripts: ...
 
     def stir(self) -> None: ...
 
@@ -348,6 +358,11 @@ class Router:
             return True
         if command.kind is Kind.SESSION:
             session.reply(self.session_reply(session, command, argv, permission))
+        elif where is Where.NO_DATA:
+            self.show(session, command, argv)
+            run = partial(node.scripts.run_without_data, command)
+            session.reply(self.session_reply(session, command, argv, None, handler=run))
+            return True
         elif permission is None:
             raise AssertionError(f"{command.name} needs data, which this node does not serve")
         elif command.group == "scripting":
@@ -434,15 +449,16 @@ class Router:
         permission: Permission | None,
         *,
         in_transaction: bool = False,
+        handler: Callable[[Any, list[bytes]], Any] | None = None,
     ) -> Any:
         """Run a session command's handler. Returns its reply, an error included. `in_transaction`: it is a step of an
-        EXEC."""
+        EXEC. `handler` takes the place of the command's own."""
         node = self._node
         context = self._context
         context.session, context.permission, context.in_transaction = session, permission, in_transaction
         started = node.clock.monotonic_ns()
         try:
-            reply = command.handler(context, argv)  # type: ignore[misc]
+            reply = (handler or command.handler)(context, argv)  # type: ignore[misc]
         except CommandError as error:
             reply = error
         except Exception as error:

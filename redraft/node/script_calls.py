@@ -1,7 +1,7 @@
 """What a script calls: commands that read, those that write, and those of its session or its node (Redis: scriptCall).
 
 The same calls are allowed everywhere, and different things become of them: a script that may write runs on trial
-(`shard.trial`), one that only reads runs as any read does.
+(`shard.trial`), one that only reads runs as any read does, and one that runs without a leader sees no data.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from redraft.commands import parse
 from redraft.commands.command import Command, Kind
-from redraft.commands.traits import PUBLISHES, SELECTS, TELLS_TIME
+from redraft.commands.traits import PUBLISHES, SELECTS, TELLS_OF_DATA, TELLS_TIME
 from redraft.errors import CommandError
 from redraft.resp.reply import OK
 
@@ -30,6 +30,7 @@ READ, WRITE = Kind.DATA_READ, Kind.DATA_WRITE  # to look a member up takes as lo
 
 NOT_ALLOWED = "ERR This Redis command is not allowed from script"
 READ_ONLY = "ERR Write commands are not allowed from read-only scripts."
+STALE = "ERR Can not execute the command on a stale replica"
 
 
 class Rules(Protocol):
@@ -231,6 +232,33 @@ class ReadingCall(Call):
         return self._context.now_ms
 
 
+class StaleCall(Call):
+    """A run at a node without a leader, of a script with the flag `allow-stale`."""
+
+    __slots__ = ("_database", "_databases")
+
+    def __init__(self, scripts: Rules, database: int, databases: int) -> None:
+        super().__init__(scripts)
+        self._database, self._databases = database, databases
+
+    def call(self, argv: list[bytes]) -> Any:
+        """`redis.call`, of commands with the flag `stale` that show no keys."""
+        command = self._scripts.find(argv)
+        shows_keys = command.needs_leader or (command.group == "cluster" and TELLS_OF_DATA in command.traits)
+        if "stale" not in command.flags or shows_keys:
+            raise CommandError(STALE)
+        if PUBLISHES in command.traits:
+            raise CommandError(READ_ONLY)
+        if SELECTS in command.traits:
+            self._database = parse.database_number(argv[1], self._databases)
+            return OK
+        return self._own(command, argv)
+
+    def database(self) -> int:
+        """The database that is selected."""
+        return self._database
+
+
 class ShownCall(Call):
     """A run while somebody monitors: what is called, and not refused, is shown, as in Redis behind the script."""
 
@@ -253,5 +281,11 @@ class ShownWritingCall(ShownCall, WritingCall):
 
 class ShownReadingCall(ShownCall, ReadingCall):
     """A run of EVAL_RO that is shown."""
+
+    __slots__ = ()
+
+
+class ShownStaleCall(ShownCall, StaleCall):
+    """A run without a leader that is shown."""
 
     __slots__ = ()

@@ -1,7 +1,8 @@
 """The scripts of one node: who runs them, and what they may call.
 
 Theory. At the leader a script runs on trial (`shard.trial`); one that only reads runs as any read does, at any node
-that may answer reads. Both see the same rules here, which are Redis's (script.c, scriptCall), and the same Lua.
+that may answer reads. Both see the same rules here, which are Redis's (script.c, scriptCall), and the same Lua. A
+node that finds no leader runs those with the flags `no-writes` and `allow-stale`, and shows them no data.
 
 A script that was run once can be called by its SHA-1 at every node, also after the loss of a leader: its source is put
 into the log with what it does first (`keyspace.library`). What the log of the shard does not know, the node may have
@@ -9,6 +10,8 @@ seen (`seen_scripts`).
 
 TIME stands still while a script runs, as in Redis, and no two scripts that write see the same microsecond: many take it
 for a name that nobody else has.
+
+The file is long because the three ways to run a script share what was compiled, and the rules of what it may call.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from redraft.commands import errors, parse
 from redraft.commands.command import Command
 from redraft.commands.context import Context
-from redraft.commands.traits import BLOCKS_BY_OPTION
+from redraft.commands.traits import BLOCKS_BY_OPTION, CARRIES_SCRIPT, NAMES_SCRIPT
 from redraft.errors import CommandError
 from redraft.keyspace.library import Library
 from redraft.node.busy import Busy
@@ -30,7 +33,16 @@ from redraft.node.channels import kind_of
 from redraft.node.function_libraries import FunctionLibraries
 from redraft.node.guests import NO_LIMITS
 from redraft.node.permission import LEADER
-from redraft.node.script_calls import NOT_ALLOWED, Call, ReadingCall, ShownReadingCall, ShownWritingCall, WritingCall
+from redraft.node.script_calls import (
+    NOT_ALLOWED,
+    Call,
+    ReadingCall,
+    ShownReadingCall,
+    ShownStaleCall,
+    ShownWritingCall,
+    StaleCall,
+    WritingCall,
+)
 from redraft.node.script_slot import OneSlotCall
 from redraft.node.session import Segment, Session
 from redraft.node.turns import TURN_NS
@@ -47,6 +59,7 @@ if TYPE_CHECKING:
     from redraft.node.observer import Observer
     from redraft.node.redirect import Redirect
     from redraft.node.room import Room
+    from redraft.node.router import Context as SessionContext
     from redraft.node.router import Router
     from redraft.node.seen_scripts import SeenScripts
     from redraft.node.turns import Turns
@@ -68,6 +81,7 @@ WRONG_ARITY = "ERR Wrong number of args calling Redis command from script"
 NO_CLUSTER = "ERR Can not run script on cluster, 'no-cluster' flag is set."
 NO_FLAGS: frozenset[str] = frozenset()
 NEEDS_NO_ROOM = ("no-writes", "allow-oom")
+NEEDS_NO_LEADER = frozenset({"no-writes", "allow-stale"})
 MAY_WRITE = "ERR Can not execute a script with write flag using *_ro command."
 MOST_COMPILED = 1000
 """Scripts that are kept compiled; and calls of commands that are known to be allowed."""
@@ -308,6 +322,37 @@ class Scripts:
         if isinstance(reply, CommandError):
             raise reply  # so that it counts as an error
         return reply
+
+    def allows_stale(self, command: Command, argv: list[bytes]) -> bool:
+        """Whether a command calls a script or a function that this node knows, and that may run without a leader."""
+        if "stale" not in command.flags or command.group != "scripting" or not command.has_keys:
+            return False
+        try:
+            return self._look_up_here(command, argv)[0] >= NEEDS_NO_LEADER
+        except CommandError:
+            return False  # only a leader can say that there is no such script
+
+    def run_without_data(self, command: Command, context: SessionContext, argv: list[bytes]) -> Any:
+        """Run what `allows_stale` at a node without a leader. Raises CommandError."""
+        flags, run = self._look_up_here(command, argv)
+        self._admit(flags)
+        self._node.seen_scripts.look_at(command, argv)
+        kind = ShownStaleCall if self._node.observer.monitors else StaleCall
+        self.busy.begin(argv)
+        try:
+            return run(kind(self, context.session.database, self._node.shard.keyspace.limit))
+        finally:
+            self.busy.end()
+
+    def _look_up_here(self, command: Command, argv: list[bytes]) -> tuple[frozenset[str], Callable[[Call], Any]]:
+        """The flags of what a command calls, as this node knows it, and how to run that. Raises CommandError."""
+        library, first = self._node.shard.keyspace.library, 3 + _count_keys(argv)
+        keys, arguments = argv[3:first], argv[first:]
+        if command.traits.isdisjoint((CARRIES_SCRIPT, NAMES_SCRIPT)):
+            functions, function = self.functions.find(library, argv[1])
+            return function.flags, partial(self._interpreter.call, functions, function.name, keys, arguments)
+        script = self.compile(self._source(library, argv[1]) if NAMES_SCRIPT in command.traits else argv[1])
+        return script.flags or NO_FLAGS, partial(self._interpreter.run, script, keys, arguments)
 
     # What scripts call.
 

@@ -39,7 +39,7 @@ ALLOWED_NAMES = {
     "node/migrating.py": "auth copy keys migrate", "node/move_carrier.py": "keys", "node/observer.py": "command",
     "node/redirect.py": "cluster pubsub", "node/guests.py": "pubsub", "node/session.py": "hello monitor multi watch",
     "node/shard_metrics.py": "keys", "node/side.py": "cluster config memory",
-    "node/subscriptions.py": "subscribe unsubscribe",
+    "node/script_calls.py": "cluster", "node/subscriptions.py": "subscribe unsubscribe",
 }  # fmt: skip
 """The names of commands that a file may contain. REDRAFT is always allowed: nodes compose it for their own use."""
 
