@@ -11,6 +11,7 @@ What an error tells is as in
 * CLUSTERDOWN, LOADING and the like: it was not executed (nor was a command of a newer version, see `support.newer`,
   which is refused until all nodes know it);
 * OOM, MISCONF: nor was it, where memory or most disks are full;
+* BUSY: nor was it, while a script took long; and a script that was killed has done nothing;
 * UNBLOCKED: a wait was ended, and has taken nothing;
 * UNKNOWN, a broken connection, no answer in time: it may have been executed, now or later;
 * any other is a violation.
@@ -52,14 +53,15 @@ PATIENCE_NS = 8 * SECOND
 NOT_EXECUTED = (
     "CLUSTERDOWN", "LOADING", "MOVED", "EXECABORT", "TRYAGAIN", "UNBLOCKED", "ERR unknown command 'SETNEWER'",
     "ERR 'setnewer' needs feature level", "ERR 'eval' needs feature level", "ERR 'redraft|once' needs feature level",
-    "OOM", "MISCONF", "ERR Script attempted to access a non local key",
+    "OOM", "MISCONF", "ERR Script attempted to access a non local key", "BUSY Redis is busy", "ERR Script killed",
 )  # fmt: skip
 RUSH_NS = 10 * MS
 THINKS_NS = 2 * SECOND
 """So long a client may think about what it has read of a key that it watches, before it writes that."""
 CALL = "return redis.call(unpack(ARGV))"
-LONG_CALL = "--[[ takes long ]] return redis.call(unpack(ARGV))"
-"""A simulated node works on it for up to some seconds (`sim.watched`)."""
+LOOP = "--[[ takes long ]] for _ = 1, 100000 do end"
+LONG_CALLS = (f"{LOOP} {CALL}", f"local reply = redis.call(unpack(ARGV)) {LOOP} return reply")
+"""A simulated node works on these for about a second (`sim.long_scripts`)."""
 SCRIPTED = frozenset(
     {
         "DEL", "GET", "HDEL", "HGET", "HINCRBY", "HSET", "INCR", "INCRBY", "LPOP", "LRANGE", "MGET", "RPUSH", "SADD",
@@ -345,7 +347,7 @@ class Client:
         """A command, or a script that calls it and answers the same. If it stands alone, it may be refused: then a key
         need not be named."""
         if command[0] in SCRIPTED and self._scripts.random() < 0.2:
-            script = LONG_CALL if self._scripts.random() < 0.02 else CALL
+            script = self._scripts.choice(LONG_CALLS) if self._scripts.random() < 0.02 else CALL
             names_key = self._clients.splits and (not is_alone or self._scripts.random() < 0.7)
             return ("EVAL", script, 1, command[1], *command) if names_key else ("EVAL", script, 0, *command)
         return command
@@ -409,8 +411,8 @@ class Client:
         reply = replies[-1]
         error = next((each for each in (reply, *replies) if isinstance(each, ReplyError)), None)
         self._clients.answers += 1
-        if isinstance(reply, list) and any(str(each).startswith("MISCONF") for each in reply):
-            self._clients.doubted.add(self._key)  # a script has found no room, and the rest of its transaction is done
+        if isinstance(reply, list) and any(str(each).startswith(("MISCONF", "ERR Script killed")) for each in reply):
+            self._clients.doubted.add(self._key)  # a script has done nothing, and the rest of its transaction is done
         if error is None:
             now_ns = self._cluster.events.now_ns
             actions = self._take_actions()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from random import Random
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from redraft.cluster.plan import next_place
 from redraft.commands import slot_moves
@@ -23,6 +23,9 @@ from sim.state import summary
 from sim.trace import Trace
 from sim.watched import Leap
 from sim.wires import Network
+
+if TYPE_CHECKING:
+    from sim.long_scripts import LongScripts
 
 SETTINGS: dict[str, Any] = {
     "heartbeat_interval": 100,
@@ -85,6 +88,8 @@ class Cluster:
         self.raft_options: dict[str, Any] = raft_options or {}
         self.invariants = Invariants(self, thorough=thorough)
         self.trace = trace
+        self.long_scripts: LongScripts | None = None
+        """Is told of each script that takes long, where there are clients that send some."""
         self.on_frame: Callable[[NodeId, NodeId, bytes], None] | None = None
         """Sees each frame as it leaves: its sender, its receiver, its bytes."""
         self.on_leader: Callable[[Machine], None] | None = None

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -26,7 +27,9 @@ from redraft.errors import OldCopyError, RedraftError, StorageError
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.levels import NEWEST
 from redraft.node.composition import Stored, add_groups, begin_to_serve, new_node
+from redraft.node.frames import FrameError
 from redraft.node.jobs import Job
+from redraft.node.links import IncomingLink
 from redraft.node.node import Node
 from redraft.node.pace import raft_config
 from redraft.node.peer_greeting import Cluster as ClusterName
@@ -40,6 +43,7 @@ from redraft.raft.errors import DivergedError
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import ConfState
 from redraft.settings import Settings
+from redraft.shard.shard import Shard
 from sim.clocks import SimClock
 from sim.dials import SECRET
 from sim.disk import Disk, SimShardStorage
@@ -49,6 +53,7 @@ from sim.links import LinkKeeper
 from sim.pulses import PulseKeeper
 from sim.snapshots import SnapshotReceiver
 from sim.watched import (
+    SlowBusy,
     SlowMoving,
     WallClocks,
     WatchedClocks,
@@ -184,6 +189,8 @@ class Machine:
         """The next command takes so long."""
         self.command_ns = 0
         """How long every chunk of commands takes at most."""
+        self.with_long_scripts: list[Shard] = []
+        """The shards that were given a long script, for which the machine has not been held up yet."""
         self._had_input = False
         self._next_raft_ns = 0
         """When Raft's clock ticks next, by this machine's clock."""
@@ -248,6 +255,9 @@ class Machine:
             node = self.node = new_node(settings, self.clock, random, commands_of(self.level))
             node.process = self.space
             node.peers = WatchedPeers(self)
+            node.busy = SlowBusy(self, node)
+            node.busy.look = self._serve_while_busy
+            self.with_long_scripts = []
             node.cluster = ClusterName(identity.cluster_id, SECRET)
             node.door.introduction = Introduction(f"{self.number}/{self.life}")
             members = node.members
@@ -576,7 +586,37 @@ class Machine:
                 return
         self._collect()
 
+    def _is_held_up_by_script(self) -> bool:
+        """Whether a long script is tried next, and time passes before that (`sim.long_scripts`)."""
+        long_scripts, waiting = self.cluster.long_scripts, self.with_long_scripts
+        self.with_long_scripts = [shard for shard in waiting if shard.has_in_flight()]
+        if long_scripts is None or len(waiting) == len(self.with_long_scripts):
+            return False
+        self.clock.spend(long_scripts.announce(self))
+        return self._takes_time(self._collect)
+
+    def _serve_while_busy(self) -> None:
+        """What the reactor does while a script takes long: it answers those who can be answered now, and looks at what
+        other nodes have sent."""
+        busy, desk, long_scripts = self.node.busy, self.node.desk, self.cluster.long_scripts
+        for end in [each for each in self.ends.values() if any(each is other for other, _ in self.inbox)]:
+            chunks, link = [data for other, data in self.inbox if other is end], end.session.link
+            if isinstance(link, IncomingLink):
+                with suppress(FrameError):  # it is raised again when the bytes are received
+                    busy.overhear(link, b"".join([data for data in chunks if data is not None]))
+            elif long_scripts and long_scripts.expects_busy(end.connection.wires[1].end) and busy.may_read(end.session):
+                self.inbox.remove((end, chunks[0]))
+                if chunks[0] is None:
+                    self.close(end, told=True)
+                else:
+                    busy.receive(end.session, chunks[0])
+        guests = [session for session in desk.outgoing if session not in self.ends]
+        self._send_replies()
+        desk.outgoing.update(dict.fromkeys(guests))
+
     def _collect(self) -> None:
+        if self.with_long_scripts and self._is_held_up_by_script():
+            return
         persists = self.node.drive_raft(entries_first=self.inline)
         step = partial(self._write, persists) if persists else self._end_tick
         if not self._takes_time(step):

@@ -290,6 +290,9 @@ MUTATIONS = (
         ("shard/effects.py", "        for effect in writes:\n", "        for effect in writes[:1]:\n"),
         ("shard/effects.py", "count += len(writes) + 2", "count += 3"),
     )),
+    Mutation("killed-after-writing", "SCRIPT KILL ends a script that has written, and what it wrote stays", (
+        ("node/busy.py", "        if self._has_written():\n", "        if False:\n"),
+    ), only="long_script"),
     Mutation("done-again", "a write with a name is done again when it is sent again", (
         ("node/families/once.py", "    if receipt is not None:\n", "    if False:\n"),
     )),

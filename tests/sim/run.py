@@ -22,6 +22,7 @@ from sim.full_disks import FullDisks
 from sim.hoards import Hoards
 from sim.huge_values import HugeValues
 from sim.image_chaos import ImageChaos
+from sim.long_scripts import LongScripts
 from sim.occasions import Occasions
 from sim.operators import Operators
 from sim.replica_chaos import ReplicaChaos
@@ -112,6 +113,7 @@ class Run:
             "flush_dirty_keys": random.choice((5, 12, 40)),
             "flush_log_bytes": random.choice((500, 2000, 20000)),
             "log_retain_entries": random.choice((0, 3, 10, 100)),
+            "busy_reply_threshold": Random(f"{seed}/busy").choice((20, 100, 400)),
         }
         raft_options: dict[str, Any] = {"pre_vote": random.random() < 0.8}
         if random.random() < 0.3:
@@ -153,6 +155,7 @@ class Run:
             Strangers(self.clients, self.chaos),
             HugeValues(self.clients, self.chaos),
             Operators(self.clients, self.chaos),
+            LongScripts(self.clients, self.chaos),
         ]
 
     def go(self, virtual_ns: int) -> None:

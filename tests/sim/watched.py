@@ -10,6 +10,7 @@ from redraft.commands.table import CommandTable
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import MOVES
+from redraft.node.busy import Busy
 from redraft.node.clock_words import ClockWord
 from redraft.node.clocks import Clocks
 from redraft.node.forwarded import ForwardedRequest
@@ -27,7 +28,12 @@ from redraft.shard.shard import AppliedPoint, Outcome, Shard
 from sim.events import MS
 
 if TYPE_CHECKING:
+    from redraft.node.node import Node
     from sim.machine import Machine
+
+TAKES_LONG = b"takes long"
+"""Stands in the source of a script whose steps take time."""
+MOST_STEP_NS = 150 * MS
 
 
 class WatchedPeers(Peers):
@@ -142,6 +148,20 @@ class SlowMoving(Moving):
             super().step()
 
 
+class SlowBusy(Busy):
+    """The script that runs; each step of one that says so takes time."""
+
+    def __init__(self, machine: Machine, node: Node) -> None:
+        super().__init__(node)
+        self._machine = machine
+
+    def step(self) -> None:
+        """The script is at work."""
+        if self._has_written is not None and TAKES_LONG in self._call[1]:
+            self._machine.clock.spend(self._machine.random.randint(0, MOST_STEP_NS))
+        super().step()
+
+
 class WallClocks(Clocks):
     """Those of an older version, whose leaders go by their own wall clocks, and which tells of none."""
 
@@ -202,10 +222,9 @@ class WatchedShard(Shard):
         self._machine.cluster.invariants.let_go(self._machine, self.group)
 
     def add_tried(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> Batch:
-        """Put scripts into the open batch. Some take long: that may be now, since nothing else is done until they are
-        tried."""
-        if b"takes long" in argvs[0][1]:
-            self._machine.clock.spend(self._machine.random.randint(MS, 3000 * MS))
+        """Put scripts into the open batch. Some take long (`sim.long_scripts`)."""
+        if any(TAKES_LONG in word for argv in argvs for word in argv) and self not in self._machine.with_long_scripts:
+            self._machine.with_long_scripts.append(self)
         return super().add_tried(owner, command, argvs, database)
 
     def read(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:

@@ -1,0 +1,69 @@
+"""Scripts that run for longer than `busy-reply-threshold`, and somebody who tries to kill them.
+
+Such a script loops before its command or behind it, and each of its steps takes time (`sim.watched`). No other machine
+moves while it runs, since that is one event. So its machine is held up just before, and what arrives in that time is
+what the script finds in the sockets: commands that are answered BUSY, and SCRIPT KILL, sent to this node or to another.
+
+The history tells whether that was right: a command that was answered BUSY, and a script that was killed, count as not
+executed. Only the clients of `sim.clients` and those who kill are answered BUSY; all others are read when it is over.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from sim.asking import Asking
+from sim.clients import KEYS_OF_A_KIND, LONG_CALLS, Client
+from sim.events import MS, SECOND
+from sim.occasions import Occasions
+from support.processes import ReplyError
+
+if TYPE_CHECKING:
+    from sim.chaos import Chaos
+    from sim.clients import Clients
+    from sim.machine import Machine
+
+MOST_HELD_UP_NS = 1500 * MS
+KILLING = 0.7
+"""How many of the long scripts somebody tries to kill."""
+
+
+class Killer(Asking):
+    """Somebody who says SCRIPT KILL."""
+
+
+class LongScripts(Occasions):
+    """Those of one run: the ones that clients send anyway, and in some runs many more."""
+
+    def __init__(self, clients: Clients, chaos: Chaos) -> None:
+        super().__init__(clients, chaos, "long_script", 0.4, 6 * SECOND)
+        clients.cluster.long_scripts = self
+
+    def happen(self, machine: Machine) -> bool:
+        clients, random = self._clients, self._random
+        if "counter" not in clients.kinds:
+            return False
+        key, number = f"counter:{clients.generation()}:{random.randrange(KEYS_OF_A_KIND)}", random.randint(1, 9)
+        call = ("EVAL", random.choice(LONG_CALLS), 1, key, "INCRBY", key, number)
+        clients.ask_for_chaos(machine, key, ("incrby", number), call)
+        return True
+
+    def announce(self, machine: Machine) -> int:
+        """A machine is about to run a long script. Returns for how long it is held up before."""
+        random = self._random
+        held_up_ns = random.randint(MS, MOST_HELD_UP_NS)
+        if random.random() < KILLING:
+            asked = machine if random.random() < 0.5 else random.choice(self._cluster.up())
+            self._cluster.events.after(random.randint(0, held_up_ns), self._kill, asked)
+        return held_up_ns
+
+    def _kill(self, machine: Machine) -> None:
+        if machine.up:
+            Killer(self._cluster, machine, ("SCRIPT", "KILL"), self._count)
+
+    def _count(self, reply: Any) -> None:
+        self._clients.errors[str(reply).split(" ", 1)[0] if isinstance(reply, ReplyError) else "killed"] += 1
+
+    def expects_busy(self, client: object) -> bool:
+        """Whether a client is one that may be answered BUSY."""
+        return isinstance(client, Client | Killer)

@@ -1,0 +1,21 @@
+"""Simulated scripts take so long that clients are answered BUSY, and some are killed (see `sim.long_scripts`)."""
+
+from __future__ import annotations
+
+from sim.events import SECOND
+from sim.run import Run
+
+
+def test_what_is_refused_or_killed_while_a_script_takes_long_is_not_executed() -> None:
+    run = Run(1)
+    cluster, clients = run.cluster, run.clients
+    cluster.start()
+    clients.start()
+    assert cluster.long_scripts is not None
+    for _ in range(40):
+        cluster.run(2 * SECOND)
+        if {"BUSY", "UNKILLABLE", "killed"} <= clients.errors.keys():
+            break
+        cluster.long_scripts.happen(cluster.up()[0])
+    assert {"BUSY", "UNKILLABLE", "killed"} <= clients.errors.keys()
+    assert not clients.violations()
