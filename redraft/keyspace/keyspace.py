@@ -85,8 +85,8 @@ class Keyspace:
     """
 
     __slots__ = (
-        "_abandoned", "_next_generation", "_on_change", "databases", "graveyard", "has_slots", "library", "limit",
-        "observers", "ownership", "receipts", "thresholds", "waiters",
+        "_abandoned", "_next_generation", "_on_change", "databases", "graveyard", "has_slots", "is_on_trial",
+        "library", "limit", "observers", "ownership", "receipts", "thresholds", "waiters",
     )  # fmt: skip
 
     def __init__(self, database_count: int = FIRST_LIMIT) -> None:
@@ -110,6 +110,8 @@ class Keyspace:
         self.waiters = Waiters()
         self.observers: list[Observer] = []
         """Those that `observe` was told of."""
+        self.is_on_trial = False
+        """Whether all that changes will be put back (`keyspace.trial`): no observer is called, but they may leave."""
         self._on_change: Callable[[Database, bytes, bool], None] | None = None
         """What every database calls just before each write: all observers, and `waiters` while there are any."""
 
@@ -144,7 +146,7 @@ class Keyspace:
         self._follow_changes()
 
     def _follow_changes(self) -> None:
-        observers = [observer.on_write for observer in self.observers]
+        observers = [] if self.is_on_trial else [observer.on_write for observer in self.observers]
         if self.waiters:
             observers.append(self._touch)
 
@@ -215,7 +217,7 @@ class Keyspace:
         databases[first], databases[second] = databases[second], databases[first]
 
     def _tell_of_all(self, number: int) -> None:
-        for observer in self.observers:
+        for observer in [] if self.is_on_trial else self.observers:
             observer.on_replace(number)
         self.waiters.touch_database(number)
 

@@ -124,7 +124,6 @@ class KeyspaceTrial:
         "_library",
         "_limit",
         "_next_generation",
-        "_observers",
         "_ownership",
         "_parts",
         "_thresholds",
@@ -152,9 +151,9 @@ class KeyspaceTrial:
         self._limit, self._thresholds, self._library = keyspace.limit, keyspace.thresholds, keyspace.library
         self._ownership = keyspace.ownership
         self._next_generation, self._abandoned = keyspace._next_generation, keyspace._abandoned
-        self._graveyard, self._waiters, self._observers = keyspace.graveyard, keyspace.waiters, keyspace.observers
+        self._graveyard, self._waiters = keyspace.graveyard, keyspace.waiters
         keyspace.graveyard, keyspace._abandoned = self.graveyard, []
-        keyspace.observers = []
+        keyspace.is_on_trial = True
         keyspace.adopt_waiters(self._waiters.copy())
         self._parts = [DatabaseTrial(database, self) for database in keyspace.parts()]
 
@@ -184,5 +183,5 @@ class KeyspaceTrial:
         keyspace.limit, keyspace.thresholds, keyspace.library = self._limit, self._thresholds, self._library
         keyspace.ownership = self._ownership
         keyspace._next_generation, keyspace._abandoned = self._next_generation, self._abandoned
-        keyspace.graveyard, keyspace.observers = self._graveyard, self._observers
+        keyspace.graveyard, keyspace.is_on_trial = self._graveyard, False
         keyspace.adopt_waiters(self._waiters)
