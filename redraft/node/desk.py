@@ -133,6 +133,16 @@ class Desk:
             taken.pop(part, None)
         return taken
 
+    def send_within_tick(self, send: Callable[[], None]) -> None:
+        """Have `send` send what clients are answered so far, while a script takes long. All sessions stay in
+        `outgoing`: whoever has put one there may still answer it, and the answers of guests leave with the frames."""
+        marked = self.outgoing
+        self.outgoing = {
+            each: None for each in marked if (each.out or each.close_after_reply) and self.clients.get(each.id) is each
+        }
+        send()
+        self.outgoing = {each: None for each in (*marked, *self.outgoing) if not each.closed}
+
     def send_soon(self, sessions: dict[Session, None]) -> None:
         """Have messages sent that are in `out`: there may be thousands who get the same, which one tick is too short
         for."""

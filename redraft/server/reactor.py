@@ -290,11 +290,7 @@ class Reactor:
                 busy.receive(connection.session, data)
             else:
                 self.close(connection)
-        guests = [session for session in desk.outgoing if session.transport is None]
-        for session in guests:  # their answers leave with the tick's frames
-            del desk.outgoing[session]
-        self.writer.send_all()
-        desk.outgoing.update(dict.fromkeys(guests))
+        desk.send_within_tick(self.writer.send_all)
 
     def _overhear(self, connection: Connection, link: IncomingLink) -> None:
         """Look at what another node has sent, and leave it where it is; with TLS nothing can be looked at so."""

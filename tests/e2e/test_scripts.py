@@ -44,6 +44,14 @@ def test_a_script_without_end_is_killed(server: Server, call: str) -> None:
     assert str(other("SCRIPT", "KILL")).startswith("NOTBUSY ")
 
 
+def test_a_script_that_reads_and_had_to_wait_is_answered_though_it_takes_long(server: Server) -> None:
+    caller, other = Connection(server.port), Connection(server.port)
+    caller.send(b"SET k v\r\nINFO keyspace\r\nEVAL_RO '%b' 0\r\n" % ENDLESS.encode())  # INFO waits for the write
+    wait_busy(other)
+    assert other("SCRIPT", "KILL") == b"OK"
+    assert str([caller.read() for _ in range(3)][-1]).startswith("ERR Script killed by user")
+
+
 def test_a_transaction_that_is_refused_meanwhile_has_ended(server: Server) -> None:
     caller, other = Connection(server.port), Connection(server.port)
     script = Thread(target=lambda: caller("EVAL", ENDLESS, 0))

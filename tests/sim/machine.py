@@ -610,9 +610,7 @@ class Machine:
                     self.close(end, told=True)
                 else:
                     busy.receive(end.session, chunks[0])
-        guests = [session for session in desk.outgoing if session not in self.ends]
-        self._send_replies()
-        desk.outgoing.update(dict.fromkeys(guests))
+        desk.send_within_tick(self._send_replies)
 
     def _collect(self) -> None:
         if self.with_long_scripts and self._is_held_up_by_script():
