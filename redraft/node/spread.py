@@ -14,6 +14,7 @@ arrays one is made.
 | `all_shards`, `all_nodes` | the same for all shards | all together |
 | `agg_sum`, `agg_min`, `agg_logical_and` | | the sum, the least, whether all say 1 |
 | `all_succeeded` | | that of any, since all are the same |
+| `one_succeeded` | | that of one which has not failed; else an error other than NOTBUSY, if there is one |
 
 A *pipeline* is divided as well, where other nodes lead some of its shards: each shard is sent all that is its own at
 once, in order, and the client is answered in its order. (Else each command would wait for the one before it.)
@@ -60,6 +61,7 @@ PutTogether = Callable[[list[bytes]], bytes]
 ERRORS = (b"-", b"!")
 NOT_EXECUTED = b"-CLUSTERDOWN "
 """Begins the answer to a share that was not done for want of a leader."""
+NOT_BUSY = b"-NOTBUSY "
 
 
 class Side(Protocol):
@@ -129,6 +131,8 @@ class Spreads:
         def reply(replies: list[bytes]) -> bytes:
             done = [each for each in replies if not each.startswith(ERRORS)]
             command.passed_calls -= max(0, len(done) - 1)  # for the client it was one call
+            if _policy(command, "response_policy") == "one_succeeded":
+                return (done or [each for each in replies if not each.startswith(NOT_BUSY)] or replies)[0]
             error = next((each for each in replies if each.startswith(ERRORS)), None)
             if error is None:
                 return put_together(replies)

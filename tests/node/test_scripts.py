@@ -8,8 +8,11 @@ import hiredis
 import pytest
 
 from redraft.node.busy import PATIENCE_NS
+from redraft.node.frames import framed
+from redraft.node.links import IncomingLink
 from support.fleet import Fleet
 from support.processes import as_bytes
+from support.shards import fleet_of_four, place_of
 from support.world import Client, World
 
 INCR = "return redis.call('INCR', KEYS[1])"
@@ -234,6 +237,19 @@ def test_reads_are_answered_between_long_scripts(world: World, client: Client) -
     assert [reply for each in scripters for reply in each.replies()] == list(range(3, 3 + len(scripters)))
 
 
+@pytest.mark.parametrize("line", [b"EXEC\r\n", b"RESET\r\n", b""])
+def test_a_watch_may_end_while_a_script_takes_long(line: bytes) -> None:
+    world = World(busy_reply_threshold=1)
+    client, watcher = world.connect(), world.connect()
+    watcher("WATCH k")
+    busy, session = world.node.busy, watcher.session
+    busy.look = lambda: busy.receive(session, line) if line else world.node.desk.close(session)
+    world.clock.look_ns = 1_000_000
+    assert client("EVAL", "for i = 1, 1e5 do end return redis.call('INCR', 'k')", 0) == 1
+    assert not session.watched
+    world.node.check()
+
+
 LONG_LIBRARY = "#!lua name=l\nfor i = 1, 1e5 do end redis.register_function('f', function() return 1 end)"
 
 
@@ -292,3 +308,22 @@ def test_nothing_is_done_of_a_script_during_which_a_client_stops_the_node() -> N
     world.settle()
     assert str(client.replies()[0]).startswith("CLUSTERDOWN ")
     assert client("MGET a b") == [None, None]
+
+
+@pytest.mark.parametrize(("deed", "answer"), [("GET", "b'OK'"), ("INCR", "UNKILLABLE")])
+def test_script_kill_tells_of_the_shard_where_a_script_runs(deed: str, answer: str) -> None:
+    fleet = risen(fleet_of_four())
+    leader, killer = fleet[2], fleet[3].connect()
+    assert str(ask(fleet, killer, "SCRIPT", "KILL")).startswith("NOTBUSY ")
+    key = next(key for key in (b"a", b"b", b"c") if place_of(key, leader))
+    killer.ask("SCRIPT KILL")
+    fleet[3].tick()
+    frames = b"".join(framed(frame) for peer, frame in fleet[3].frames if peer == leader.id)
+    leader.node.busy.look = lambda: leader.node.busy.overhear(IncomingLink(leader.node, fleet[3].id), frames)
+    leader.node.settings.busy_reply_threshold, leader.clock.look_ns = 1, 1_000_000
+    source = f"redis.call('{deed}', KEYS[1]) for i = 1, 1e5 do end"
+    leader.connect().send(hiredis.pack_command(("EVAL", source, 1, key)))
+    leader.tick()
+    leader.clock.look_ns = 0
+    fleet.settle()
+    assert str(killer.replies()[0]).startswith(answer)
