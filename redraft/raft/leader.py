@@ -113,6 +113,7 @@ class Leader:
         self.followers = {
             member: self.followers.get(member) or Progress(Index(self._log.last_index + 1)) for member in members
         }
+        self._rounds.hold_only_until(quorum.reached(conf, self._held_until_ms))
         if self.transferee not in self.followers or not conf.is_voter(self.transferee):
             self._give_up_transfer()
 

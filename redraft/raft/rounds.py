@@ -70,6 +70,11 @@ class Rounds:
         """A majority votes for nobody else until then."""
         self.lease_until_ms = max(self.lease_until_ms, until_ms)
 
+    def hold_only_until(self, until_ms: int) -> None:
+        """The voters have changed, and a majority of the new ones is held until then: those who gave a longer lease may
+        be too few now to prevent an election."""
+        self.lease_until_ms = min(self.lease_until_ms, until_ms)
+
     def revoke_leases(self) -> None:
         """The rounds so far give no lease any more: who has answered them may vote for somebody else from now on. Reads
         go on waiting for them: who answered had voted for nobody else by then."""
