@@ -23,7 +23,7 @@ from redraft.keyspace.key_order import RUN_KEYS
 from redraft.values import noted
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
 
     from redraft.keyspace.keyspace import Keyspace
     from redraft.keyspace.waiters import Place
@@ -127,6 +127,7 @@ class KeyspaceTrial:
         "_ownership",
         "_parts",
         "_thresholds",
+        "_unexecuted",
         "_waiters",
         "_was_reshaped",
         "graveyard",
@@ -143,8 +144,9 @@ class KeyspaceTrial:
         notes its changes. A value may have gone to another key by then."""
         self.touches = 0
         """How often a key was about to be changed."""
-        self.unexecuted: set[Place] = set()
-        """The keys of writes that the trial did not need to execute."""
+        self.unexecuted: Iterator[Place] = iter(())
+        """The keys of writes that the trial did not need to execute. Mostly nobody watches keys, and so asks."""
+        self._unexecuted: set[Place] = set()
         self._keyspace = keyspace
         self._was_reshaped = False
         self._databases = keyspace.databases.copy()
@@ -168,7 +170,8 @@ class KeyspaceTrial:
         number, key = place
         if self._was_reshaped or self.is_reshaped or number >= len(self._databases):
             return True
-        return key in self._parts[number].saved or place in self.unexecuted
+        self._unexecuted.update(self.unexecuted)
+        return key in self._parts[number].saved or place in self._unexecuted
 
     def undo(self) -> None:
         """Put everything back."""

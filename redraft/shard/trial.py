@@ -175,7 +175,7 @@ class Trial:
                     executor.write(None, command, argvs, database)
                 if self.surroundings.gives_up:
                     raise GivenUpError
-            self._undo.unexecuted = {(each.database, each.argv[each.command.first_key]) for each in self._blind}
+            self._undo.unexecuted = ((each.database, each.argv[each.command.first_key]) for each in self._blind)
         finally:
             self._blind, self._spent_ns, self._uncharged_ns = [], {}, 0
             self._undo.undo()
