@@ -394,3 +394,14 @@ def begin_to_serve(node: Node, persist: Callable[[list[Persist]], None]) -> None
         for _ in range(TABLE_STEPS):
             node.membership.tick()
             settle()
+
+
+def flush_at_stop(node: Node) -> None:
+    """Flush the shards of a node that has stopped serving. After SHUTDOWN NOSAVE only those are flushed whose log has a
+    gap, which the next start would refuse. Raises StorageError."""
+    request = node.shutdown_requested
+    due = node.sides if request is None or request.flush else []
+    # The end of one shard's flush may find the damage of another's log.
+    while due := due or [side for side in node.sides if side.flusher.gap_end]:
+        due[0].flusher.run_to_end()
+        due = due[1:]

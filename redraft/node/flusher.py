@@ -147,6 +147,8 @@ class Flusher:
         """The damage that was found while the flush was being finished."""
         self.makes_anew = False
         """Whether the image is damaged, and the next flush makes a new one."""
+        self.gap_end = Index(0)
+        """The entry up to which the log must be let go, since damage has left a gap in it (`log_damage`); else 0."""
         self._is_new = False
         """Whether the flush under way makes a new one."""
 
@@ -200,6 +202,11 @@ class Flusher:
         self._wanted = True
         self._node.leadership.give_up()
 
+    def cover_gap(self, end: Index) -> None:
+        """Flush, and let go of the log up to `end`, which is applied: no start could read it."""
+        self.gap_end = end
+        self._wanted = True
+
     def uses_image(self) -> bool:
         """Whether something in another thread works on the image."""
         return self.phase is Phase.FINISHING or self._digests > 0
@@ -229,7 +236,7 @@ class Flusher:
     def run_to_end(self) -> None:
         """Flush everything now, in this thread (SHUTDOWN). Raises StorageError."""
         self._finish_writing()
-        while self._shard.applied.index != self._shard.flushed or self.makes_anew:
+        while self._shard.applied.index != self._shard.flushed or self.makes_anew or self.gap_end:
             self._begin()
             self._finish_writing()
 
@@ -239,6 +246,7 @@ class Flusher:
         self._break_off()
         self.makes_anew = False
         keyspace, applied = self._storage.install(meta)
+        self.gap_end = Index(0)
         self._shard.install(keyspace, applied)
 
     def clear(self) -> None:
@@ -247,6 +255,7 @@ class Flusher:
         self._break_off()
         self.makes_anew = False
         self._storage.clear()
+        self.gap_end = Index(0)
         self._shard.clear()
 
     def _break_off(self) -> None:
@@ -334,11 +343,7 @@ class Flusher:
             log.warning("the image of this node was made anew, as of entry %d", point.applied.index)
             self.makes_anew = False
         self._shard.end_flush(point)
-        retained = 0 if self._node.disk_watch.is_full else self._node.settings.log_retain_entries
-        end = point.applied.index - retained
-        end = min(end, *self.needed_behind.values()) if self.needed_behind else end
-        if end > 0:
-            self._storage.compact_log(Index(end))
+        self._compact_log(point.applied.index)
         self.flushes += 1
         self.last_flush_ms = self._node.now_ms
         self.last_duration_ms = (self._node.clock.monotonic_ns() - self._started_ns) // 1_000_000
@@ -353,3 +358,12 @@ class Flusher:
         for callback in done:
             callback()
         self._node.on_flushed()
+
+    def _compact_log(self, flushed: Index) -> None:
+        """Let go of the log that the image has and no follower is likely to need."""
+        retained = 0 if self._node.disk_watch.is_full else self._node.settings.log_retain_entries
+        end = min([flushed - retained, *self.needed_behind.values()])
+        if self.gap_end <= flushed:
+            end, self.gap_end = max(end, self.gap_end), Index(0)
+        if end > 0:
+            self._storage.compact_log(Index(end))

@@ -5,11 +5,20 @@ Invariants: `applying` ≤ `committed` ≤ `last_index`; `stable` ≤ `last_inde
 
 from __future__ import annotations
 
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from redraft.ids import Index, Term
 from redraft.raft.errors import CompactedError, DivergedError, UnavailableError
 from redraft.raft.messages import ConfState, Entry, HardState, SnapshotMeta
+
+
+class Gap(NamedTuple):
+    """Where the entries end that damage has cost a durable log."""
+
+    last: Index
+    """The last entry that cannot be read."""
+    next_term: Term = Term(0)
+    """The term of the entry behind it; 0 where there is none."""
 
 
 class LogStorage(Protocol):

@@ -11,8 +11,8 @@ found whole: the installation of a snapshot, a recovery, letting go of a shard t
 Shut-down: what was proposed is applied and answered, the memtable is flushed (unless SHUTDOWN NOSAVE), the stores are
 closed, the lock is let go.
 
-A StorageError anywhere ends the run: it is logged in a sentence and the exit status is 1. Nothing that was not durable
-has been acknowledged by then.
+A StorageError that the node cannot mend ends the run: it is logged in a sentence and the exit status is 1. Nothing that
+was not durable has been acknowledged by then.
 """
 
 from __future__ import annotations
@@ -37,9 +37,10 @@ from redraft.cluster.placement import first_members
 from redraft.errors import DAMAGE_ADVICE, OLD_COPY, DamagedDataError, OldCopyError, RedraftError, UserError
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.node.calling import RemovedError
-from redraft.node.composition import Stored, add_groups, begin_to_serve, new_node
+from redraft.node.composition import Stored, add_groups, begin_to_serve, flush_at_stop, new_node
 from redraft.node.families.all import TABLE
 from redraft.node.jobs import Job
+from redraft.node.log_damage import on_log_damaged
 from redraft.node.node import Node
 from redraft.node.peer_greeting import Cluster
 from redraft.node.side import Side
@@ -228,6 +229,7 @@ class App:
             persistence.write_now(persists)
             node.on_persisted(persists)
         begin_to_serve(node, persistence.write_now)
+        store.survive_damage(partial(on_log_damaged, node), threading.Lock)
         node.statistics.keys_loaded = sum(side.shard.keyspace.statistics()["keys"] for side in node.sides)
         log.info(
             "loaded %d keys in %.2f s, %d log entries replayed",
@@ -339,10 +341,7 @@ class App:
                     await trio.to_thread.run_sync(self._promises.write)
 
     def _close(self, node: Node, persistence: Persistence) -> None:
-        request = node.shutdown_requested
-        if request is None or request.flush:
-            for side in node.sides:
-                side.flusher.run_to_end()
+        flush_at_stop(node)
         persistence.sync_if_needed()
         if (promises := node.memory.take_unsaved()) is not None:
             self._promises.keep(promises)

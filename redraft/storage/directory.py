@@ -8,6 +8,7 @@ lives.json        what the logs had at the last starts, and what the node has fo
 promises.json     what the other nodes are known to have promised; it may be behind
 joining.json      the incarnation by which a new node asks a cluster to take it in; gone when it is told who it is
 log/              the Raft logs of all groups
+log.aside-1/      a log that is being made anew, or the damaged one that it has replaced (see `log_store`)
 shard-1/image/    the image of the shard whose group is 1
 ```
 """
@@ -35,6 +36,8 @@ FORMAT = 1
 STATX_BTIME = 0x800
 """The flag of statx (linux/stat.h) that asks for a file's birth time, and says that the answer has it."""
 AT_FDCWD = -100
+RENAME_EXCHANGE = 2
+"""The flag of renameat2 (linux/fs.h) by which two names change places."""
 IDENTITY_FILES = ("node.json", "node.json.2")
 JOINING_FILE = "joining.json"
 CHECKSUM = b',"crc32":'
@@ -335,6 +338,15 @@ def make_directory(path: Path) -> None:
     path.mkdir(parents=True, exist_ok=True)
     for existing in missing[1:]:
         sync_directory(existing)
+
+
+def exchange(one: Path, other: Path) -> None:
+    """Have two directories that stand side by side change places: durably, and both or neither. Raises OSError."""
+    rename = getattr(ctypes.CDLL(None, use_errno=True), "renameat2", None)
+    if rename is None or rename(AT_FDCWD, os.fsencode(one), AT_FDCWD, os.fsencode(other), RENAME_EXCHANGE) != 0:
+        number = errno.ENOSYS if rename is None else ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+    sync_directory(one.parent)
 
 
 def sync_file(path: Path) -> None:

@@ -6,8 +6,14 @@ written, and reads what is older.
 Terms are asked for far more often than entries, with each heartbeat for one; an entry may be half a gigabyte. So the
 terms of what was written since the start are kept, as runs, and so are those that were read.
 
-Invariants (`check`): the entries are contiguous from the start + 1 to the last index; those in memory are a suffix;
-each run of a term begins behind the one before it.
+The config group's log is small, and no image could take its place. So all of it is kept in memory, where damage to the
+files does not reach it.
+
+Damage may leave a *gap* in a shard's log (`log_store`). Raft's log begins behind the gap then, while the store keeps
+what stands before it until that is let go.
+
+Invariants (`check`): the entries are contiguous from the first index to the last; those in memory are a suffix; each
+run of a term begins behind the one before it.
 """
 
 from __future__ import annotations
@@ -15,9 +21,9 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 
-from redraft.ids import GroupId, Index, Term
+from redraft.ids import CONFIG_GROUP, GroupId, Index, Term
 from redraft.raft.errors import CompactedError, UnavailableError
-from redraft.raft.messages import ConfState, Entry, HardState, SnapshotMeta
+from redraft.raft.messages import ConfState, Entry, HardState, Position, SnapshotMeta
 
 TAIL_BYTES = 16 << 20
 """How much of the newest entries a node keeps in memory for sending. Its groups have equal shares."""
@@ -40,6 +46,8 @@ class GroupLog:
         self.group = group
         self.hard_state = HardState()
         self.start = SnapshotMeta()
+        self._before_first = Position()
+        """The entry behind which Raft's log begins: that of `start`, or a later one where there is a gap."""
         self._last = Index(0)
         self.groups = 1
         """How many groups the node has."""
@@ -57,7 +65,7 @@ class GroupLog:
 
     def first_index(self) -> Index:
         """The first entry that is still there (or would be)."""
-        return Index(self.start.index + 1)
+        return Index(self._before_first.index + 1)
 
     def last_index(self) -> Index:
         """The last entry, or the start's index when there is none."""
@@ -67,16 +75,30 @@ class GroupLog:
         """The first entry that is in memory, or would be."""
         return self._tail[0].index if self._tail else Index(self._last + 1)
 
+    def held(self) -> Sequence[Entry]:
+        """The entries that are in memory."""
+        return self._tail
+
+    def has_gap(self) -> bool:
+        """Whether entries are missing between `start` and the first index."""
+        return self._before_first.index > self.start.index
+
     def term(self, index: Index) -> Term:
         """The term of an entry, or of the start. Raises CompactedError, UnavailableError."""
-        if index == self.start.index:
-            return self.start.term
+        before = self._before_first
+        if index == before.index:
+            return before.term
         runs = self._runs
-        if runs and self._last >= index >= runs[0][0] and index > self.start.index:
+        if runs and self._last >= index >= runs[0][0] and index > before.index:
             return runs[bisect_right(runs, index, key=_first) - 1][1]
         term = self._terms_read.get(index)
-        if term is None or index <= self.start.index:
-            term = self.entries(index, Index(index + 1), 1)[0].term
+        if term is None or index <= before.index:
+            try:
+                term = self.entries(index, Index(index + 1), 1)[0].term
+            except CompactedError:
+                if index != self._before_first.index:
+                    raise
+                term = self._before_first.term  # the read has found damage, and the log begins just here now
             if len(self._terms_read) >= MOST_TERMS_READ:
                 self._terms_read.clear()
             self._terms_read[index] = term
@@ -84,8 +106,8 @@ class GroupLog:
 
     def entries(self, low: Index, high: Index, max_bytes: int) -> list[Entry]:
         """Entries [low, high), at least one, and no more than `max_bytes` of data beyond the first."""
-        if low <= self.start.index:
-            raise CompactedError(f"entry {low} was let go; the log begins at {self.start.index + 1}")
+        if low <= self._before_first.index:
+            raise CompactedError(f"entry {low} was let go; the log begins at {self.first_index()}")
         if high > self._last + 1 or low >= high:
             raise UnavailableError(f"entries {low} to {high - 1} are not all there; the last is {self._last}")
         if self._tail and low >= self._tail[0].index:
@@ -125,7 +147,7 @@ class GroupLog:
                 self._large.append(entry.index)
         self._last = entries[-1].index
         most_bytes = TAIL_BYTES // self.groups
-        if self._tail_bytes > most_bytes and len(tail) > 1:
+        if self._tail_bytes > most_bytes and len(tail) > 1 and self.group != CONFIG_GROUP:
             drop = 0
             while self._tail_bytes > most_bytes // 2 and drop < len(tail) - 1:
                 self._tail_bytes -= len(tail[drop].data)
@@ -137,22 +159,29 @@ class GroupLog:
         return self._tail_bytes
 
     def empty_memory(self) -> None:
-        """Keep no entry in memory: what is asked for comes from disk, until there are new ones."""
-        self._tail, self._tail_bytes = [], 0
+        """Keep no entry of a shard in memory: what is asked for comes from disk, until there are new ones."""
+        if self.group != CONFIG_GROUP:
+            self._tail, self._tail_bytes = [], 0
 
     def let_go(self, start: SnapshotMeta) -> None:
         """The log begins after `start` now."""
         self.start = start
-        keep = [entry for entry in self._tail if entry.index > start.index]
+        if start.index >= self._before_first.index:
+            self.begin_behind(Position(start.term, start.index))
+
+    def begin_behind(self, before: Position) -> None:
+        """Raft's log begins after an entry now. Where that is later than `start`, there is a gap between them."""
+        self._before_first = before
+        keep = [entry for entry in self._tail if entry.index > before.index]
         self._tail = keep
         self._tail_bytes = sum(len(entry.data) for entry in keep)
-        del self._large[: bisect_right(self._large, start.index)]
-        self._last = Index(max(self._last, start.index))
+        del self._large[: bisect_right(self._large, before.index)]
+        self._last = Index(max(self._last, before.index))
 
     def restored(self, start: SnapshotMeta) -> None:
         """The log is empty and begins after `start` now."""
-        self.start, self._last = start, start.index
-        self.empty_memory()
+        self.recovered(self.hard_state, start, start.index)
+        self._tail, self._tail_bytes = [], 0
         self._runs.clear()
         self._large.clear()
         self._terms_read.clear()
@@ -160,13 +189,14 @@ class GroupLog:
     def recovered(self, hard_state: HardState, start: SnapshotMeta, last: Index) -> None:
         """What was found on disk."""
         self.hard_state, self.start, self._last = hard_state, start, last
+        self._before_first = Position(start.term, start.index)
 
     def check(self) -> None:
         """Assert the invariants."""
         indexes = [entry.index for entry in self._tail]
         assert indexes == list(range(indexes[0], indexes[0] + len(indexes))) if indexes else True
         assert not indexes or indexes[-1] == self._last
-        assert self._last >= self.start.index
+        assert self._last >= self._before_first.index >= self.start.index
         assert all(self.start.index < index <= self._last for index in self._large)
         assert all(before < after for before, after in zip(self._runs, self._runs[1:], strict=False))
 

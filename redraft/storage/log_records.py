@@ -24,7 +24,13 @@ ENTRY_HEAD = struct.Struct(">QB")
 
 encode_hard = msgspec.msgpack.Encoder().encode
 decode_hard = msgspec.msgpack.Decoder(HardState).decode
+encode_start = msgspec.msgpack.Encoder().encode
 decode_start = msgspec.msgpack.Decoder(SnapshotMeta).decode
+
+
+def state_key(kind: bytes, group: GroupId) -> bytes:
+    """The key of a group's record `H` or `S`."""
+    return kind + group.to_bytes(8, "big")
 
 
 def entry_key(group: GroupId, index: int) -> bytes:
@@ -35,6 +41,11 @@ def entry_key(group: GroupId, index: int) -> bytes:
 def place_of(key: bytes) -> tuple[GroupId, Index]:
     """The group and the index that an entry's key names."""
     return GroupId(int.from_bytes(key[1:9], "big")), Index(int.from_bytes(key[9:], "big"))
+
+
+def encode_entry(entry: Entry) -> bytes:
+    """The record of an entry."""
+    return ENTRY_HEAD.pack(entry.term, entry.kind) + entry.data
 
 
 def decode_entry(index: Index, record: bytes) -> Entry:

@@ -16,46 +16,67 @@ first, in a mirror, checked as a whole, and read from there until somebody write
 ends before that, for whatever reason, leaves every byte as it was. It costs that the write-ahead log, at most three
 write buffers, is read twice.
 
-After a failed write or fsync nothing is accepted any more: what the kernel dropped cannot be written again.
+Damage while the node runs. A read may meet a damaged block, and RocksDB refuses all writes once it has met one itself.
+Then the store is copied as far as it can be read (`log_copy`), the node is asked whether it can do without the rest
+(`node.log_damage`), and the two directories change places in one step; the read or the write is tried once more. The
+copy has a *gap* for what could not be read, until the log is cut behind it. The damaged store is deleted when no gap is
+left. The node's thread does nothing else during the copy.
+
+After any other failed write or fsync nothing is accepted any more: what the kernel dropped cannot be written again.
 
 Invariant: what a `GroupLog` says that it has is in the database.
+
+The file is long because reading, writing and replacing the database share its handle and its failure.
 """
 
 from __future__ import annotations
 
+import logging
 import os
+import shutil
 import statistics
 import time
-from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import NamedTuple, NoReturn
 
-import msgspec
 from msgspec import structs
-from rocksdict import Rdict, WriteBatch
+from rocksdict import Options, Rdict, WriteBatch
 
 from redraft.errors import DamagedDataError, StorageError
-from redraft.ids import GroupId, Index
-from redraft.raft.messages import ConfState, Entry, HardState, SnapshotMeta
-from redraft.storage.directory import make_directory
+from redraft.ids import CONFIG_GROUP, GroupId, Index
+from redraft.raft.errors import CompactedError
+from redraft.raft.log import Gap
+from redraft.raft.messages import ConfState, Entry, HardState, Position, SnapshotMeta
+from redraft.storage.directory import exchange, make_directory
 from redraft.storage.group_log import GroupLog
+from redraft.storage.log_copy import copy_log
 from redraft.storage.log_records import (
-    ENTRY_HEAD,
     decode_entry,
     decode_hard,
     decode_start,
+    encode_entry,
     encode_hard,
+    encode_start,
     entry_key,
     place_of,
+    state_key,
 )
 from redraft.storage.mirror import Mirror
-from redraft.storage.rocks import base_options, close_database, memtable_bytes, translated
+from redraft.storage.rocks import base_options, close_database, memtable_bytes, translate, translated
 from redraft.storage.sizes import bytes_of_files
 from redraft.storage.synced import FILES, Promise, SyncedMark, read_promise
 
+log = logging.getLogger("redraft.storage")
+
 RECYCLED_LOG_FILES = 4
 WRITE_BUFFER_BYTES = 8 << 20
+
+Lock = AbstractContextManager[object]
+OnDamage = Callable[[str, Mapping[GroupId, Gap]], Mapping[GroupId, Position]]
+"""Is told why the store is damaged, and where its gaps end. It answers with the entry behind which each of these
+groups' logs shall begin, or raises DamagedDataError."""
 
 
 class GroupUpdate(NamedTuple):
@@ -82,6 +103,11 @@ class LogStore:
         self._mirror: Mirror | None = None
         self._synced: SyncedMark | None = None
         """Tells how much is synced; None until the store is open for writing."""
+        self._on_damage: OnDamage | None = None
+        self._copies = 0
+        self._syncing: Lock = nullcontext()
+        self._writing_out: Lock = nullcontext()
+        """These two are held while another thread may use the database, which is not replaced meanwhile."""
         doing = f"opening the log {path}"
         with translated(doing):
             had_log = (path / "CURRENT").exists()
@@ -113,13 +139,8 @@ class LogStore:
         doing = f"opening the log {self._path}"
         with translated(doing):
             make_directory(self._path)
-            options = base_options()
-            options.set_write_buffer_size(WRITE_BUFFER_BYTES)
-            options.set_max_write_buffer_number(3)
-            options.set_recycle_log_file_num(RECYCLED_LOG_FILES)
-            options.set_level_zero_file_num_compaction_trigger(8)
             synced = SyncedMark(self._path, self._promise)
-            database = Rdict(str(self._path), options)
+            database = Rdict(str(self._path), _options())
         sequence = database.latest_sequence_number()
         if sequence < self._found_sequence:
             database.close()
@@ -129,6 +150,7 @@ class LogStore:
             )
         self._db, self._synced = database, synced
         self._close_mirror()
+        self._maybe_delete_copies()
 
     def _close_mirror(self) -> None:
         if self._mirror is not None:
@@ -154,6 +176,9 @@ class LogStore:
             start = starts.get(group, SnapshotMeta())
             last = found.get(group, start.index)
             self.group(group).recovered(hard_states.get(group, HardState()), start, last)
+        if CONFIG_GROUP in found:
+            config = self.group(CONFIG_GROUP)
+            config.added(self._read(CONFIG_GROUP, config.first_index(), Index(config.last_index() + 1), 1 << 62))
 
     def _items(self, start: bytes) -> Iterator[tuple[bytes, bytes]]:
         iterator = self._db.iter()
@@ -208,7 +233,19 @@ class LogStore:
         return self._groups[group]
 
     def read(self, group: GroupId, low: Index, high: Index, max_bytes: int) -> list[Entry]:
-        """Entries from disk. Raises DamagedDataError for a hole."""
+        """Entries from disk. Raises DamagedDataError for a hole, CompactedError where damage has cost the first."""
+        try:
+            return self._read(group, low, high, max_bytes)
+        except DamagedDataError as error:
+            if self._on_damage is None:
+                raise
+            reason = str(error)
+        self._renew(reason)
+        if low < (first := self.group(group).first_index()):
+            raise CompactedError(f"entry {low} was let go, since the log was damaged; it begins at {first}")
+        return self._read(group, low, high, max_bytes)
+
+    def _read(self, group: GroupId, low: Index, high: Index, max_bytes: int) -> list[Entry]:
         found: list[Entry] = []
         size = 0
         with self._told("reading the log"):
@@ -235,12 +272,20 @@ class LogStore:
     def write(self, updates: Sequence[GroupUpdate]) -> None:
         """Write all groups' updates as one batch; durable after the next `sync`. Raises StorageError, also for entries
         that would leave a gap."""
-        self._check_usable()
+        self._write(lambda: self._batch_of(updates), "writing the log")
+        for group, hard_state, entries in updates:
+            own = self.group(group)
+            if hard_state is not None:
+                own.hard_state = hard_state
+            if entries:
+                own.added(entries)
+
+    def _batch_of(self, updates: Sequence[GroupUpdate]) -> WriteBatch:
         batch = WriteBatch(raw_mode=True)
         for group, hard_state, entries in updates:
             own = self.group(group)
             if hard_state is not None:
-                batch.put(b"H" + group.to_bytes(8, "big"), encode_hard(hard_state))
+                batch.put(state_key(b"H", group), encode_hard(hard_state))
             if entries:
                 first, end = entries[0].index, own.last_index() + 1
                 if not own.start.index < first <= end or entries[-1].index - first != len(entries) - 1:
@@ -252,64 +297,72 @@ class LogStore:
                     batch.delete_range(entry_key(group, first), entry_key(group, end))
                 prefix = b"E" + group.to_bytes(8, "big")
                 for entry in entries:
-                    value = ENTRY_HEAD.pack(entry.term, entry.kind) + entry.data
-                    batch.put(prefix + entry.index.to_bytes(8, "big"), value)
-        self._write(batch, "writing the log")
-        for group, hard_state, entries in updates:
-            own = self.group(group)
-            if hard_state is not None:
-                own.hard_state = hard_state
-            if entries:
-                own.added(entries)
+                    batch.put(prefix + entry.index.to_bytes(8, "big"), encode_entry(entry))
+        return batch
 
     def restore(self, group: GroupId, start: SnapshotMeta) -> None:
         """Begin a group's log anew after `start`, without any entry: a snapshot was installed, or all is let go. Not
         synced."""
         own = self.group(group)
-        hard_state = own.hard_state
-        batch = WriteBatch(raw_mode=True)
-        if hard_state.commit > start.index:
-            hard_state = structs.replace(hard_state, commit=start.index)
-            batch.put(b"H" + group.to_bytes(8, "big"), encode_hard(hard_state))
-        batch.put(b"S" + group.to_bytes(8, "big"), msgspec.msgpack.encode(start))
-        batch.delete_range(entry_key(group, 0), entry_key(group, own.last_index() + 1))
-        self._write(batch, "beginning the log anew")
+        hard_state = structs.replace(own.hard_state, commit=min(own.hard_state.commit, start.index))
+
+        def make_batch() -> WriteBatch:
+            batch = _cut(group, start, 0, own.last_index())
+            if hard_state != own.hard_state:
+                batch.put(state_key(b"H", group), encode_hard(hard_state))
+            return batch
+
+        self._write(make_batch, "beginning the log anew")
+        had_gap = own.has_gap()
         own.hard_state = hard_state
         own.restored(start)
+        if had_gap:
+            self._on_gap_closed()
 
     def compact(self, group: GroupId, index: Index, conf: ConfState) -> None:
-        """Let go of a group's entries up to and including `index`; not synced, since losing it is harmless."""
+        """Let go of a group's entries up to and including `index`; not synced, since losing it is harmless.
+        Nothing is let go where that would leave a gap behind."""
         own = self.group(group)
         if index <= own.start.index:
             return
-        start = SnapshotMeta(index, own.term(index), conf)
-        batch = WriteBatch(raw_mode=True)
-        batch.put(b"S" + group.to_bytes(8, "big"), msgspec.msgpack.encode(start))
-        batch.delete_range(entry_key(group, own.start.index), entry_key(group, index + 1))
-        self._write(batch, "compacting the log")
+        try:
+            start = SnapshotMeta(index, own.term(index), conf)
+        except CompactedError:
+            return
+        self._write(lambda: _cut(group, start, own.start.index, index), "compacting the log")
+        had_gap = own.has_gap()
         own.let_go(start)
+        if had_gap and not own.has_gap():
+            self._on_gap_closed()
 
-    def _write(self, batch: WriteBatch, doing: str) -> None:
+    def _write(self, make_batch: Callable[[], WriteBatch], doing: str, *, may_renew: bool = True) -> None:
+        """Write a batch. RocksDB takes one only once, also when it refuses it: so a second try makes it again."""
         self._check_usable()
+        batch = make_batch()
         if self._synced is None:
             self.open_for_writing()
         try:
             self._db.write(batch)
         except Exception as error:  # noqa: BLE001 - rocksdict raises nothing narrower; all of it is raised again
-            self._fail(doing, error)
+            told = translate(doing, error)
+            if not (may_renew and isinstance(told, DamagedDataError) and self._on_damage is not None):
+                self._fail(doing, error)
+            self._renew(str(told))
+            self._write(make_batch, doing, may_renew=False)
 
     def sync(self) -> None:
         """Make all that was written durable. Raises StorageError; then nothing is accepted any more."""
-        self._check_usable()
-        if self._synced is None:
-            self.open_for_writing()
-        assert self._synced is not None
-        sequence = self._db.latest_sequence_number()
-        try:
-            self._db.flush_wal(True)
-        except Exception as error:  # noqa: BLE001 - as above
-            self._fail("syncing the log", error)
-        self._synced.raise_to(sequence)
+        with self._syncing:
+            self._check_usable()
+            if self._synced is None:
+                self.open_for_writing()
+            assert self._synced is not None
+            sequence = self._db.latest_sequence_number()
+            try:
+                self._db.flush_wal(True)
+            except Exception as error:  # noqa: BLE001 - as above
+                self._fail("syncing the log", error)
+            self._synced.raise_to(sequence)
 
     def _fail(self, doing: str, error: Exception) -> NoReturn:
         """Accept nothing any more, and raise `error` in redraft's words."""
@@ -323,6 +376,51 @@ class LogStore:
     def _check_usable(self) -> None:
         if self._failed is not None:
             raise StorageError(f"the log takes nothing any more since a write failed: {self._failed}")
+
+    # Damage.
+
+    def survive_damage(self, on_damage: OnDamage, new_lock: Callable[[], Lock] = nullcontext) -> None:
+        """Make the store anew from now on when it is found damaged; until now that was an error like any other.
+        `new_lock` is needed where other threads use the store, and none may do so yet."""
+        self._on_damage, self._syncing, self._writing_out = on_damage, new_lock(), new_lock()
+
+    def _renew(self, reason: str) -> None:
+        """Have a copy take the place of the damaged store. Raises StorageError; then nothing is accepted any more."""
+        assert self._on_damage is not None
+        assert self._synced is not None
+        self._check_usable()
+        self._copies += 1
+        aside = self._path.with_name(f"{self._path.name}.aside-{self._copies}")
+        with self._syncing, self._writing_out:
+            self._failed = reason
+            try:
+                copy = copy_log(self._db, self._groups.values(), aside, _options(), reason)
+                for group, entry in self._on_damage(reason, copy.gaps).items():
+                    self.group(group).begin_behind(entry)
+            except StorageError:
+                shutil.rmtree(aside, ignore_errors=True)
+                raise
+            self._close_files(f"closing the damaged log {self._path}")
+            self._synced = None
+            with translated(f"{reason}; replacing the log {self._path}"):
+                exchange(aside, self._path)
+            self._promise, self._found_sequence = Promise(copy.sequence, (True,) * len(FILES)), copy.sequence
+            self.open_for_writing()
+            self._failed = None
+
+    def _on_gap_closed(self) -> None:
+        self.sync()
+        self._maybe_delete_copies()
+
+    def _maybe_delete_copies(self) -> None:
+        """Delete what stands beside the store, unless that has a gap: damaged stores, and copies that were not used."""
+        if any(each.has_gap() for each in self._groups.values()):
+            return
+        for path in self._path.parent.glob(f"{self._path.name}.aside-*"):
+            with translated(f"deleting {path}"):
+                shutil.rmtree(path)
+        if self._copies:
+            log.warning("the log of this node was made anew, and is whole")
 
     # The rest.
 
@@ -339,8 +437,8 @@ class LogStore:
     def write_out(self) -> None:
         """Have RocksDB write into a file what it keeps of the log in memory, 8 MB and more. It takes some 60 ms, in any
         thread; others go on. Raises StorageError."""
-        if self._synced is not None and self._failed is None:
-            with translated(f"writing the log {self._path}"):
+        with self._writing_out, translated(f"writing the log {self._path}"):
+            if self._synced is not None and self._failed is None:
                 self._db.flush()
 
     def statistics(self) -> dict[str, int]:
@@ -369,8 +467,29 @@ class LogStore:
             if self._failed is None:
                 self.sync()
         finally:
-            close_database(self._db, f"closing the log {self._path}")
-            self._synced.close()
+            self._close_files(f"closing the log {self._path}")
+
+    def _close_files(self, doing: str) -> None:
+        assert self._synced is not None
+        close_database(self._db, doing)
+        self._synced.close()
+
+
+def _options() -> Options:
+    options = base_options()
+    options.set_write_buffer_size(WRITE_BUFFER_BYTES)
+    options.set_max_write_buffer_number(3)
+    options.set_recycle_log_file_num(RECYCLED_LOG_FILES)
+    options.set_level_zero_file_num_compaction_trigger(8)
+    return options
+
+
+def _cut(group: GroupId, start: SnapshotMeta, first: int, last: int) -> WriteBatch:
+    """The batch by which a group's log begins after `start`, without the entries from `first` to `last`."""
+    batch = WriteBatch(raw_mode=True)
+    batch.put(state_key(b"S", group), encode_start(start))
+    batch.delete_range(entry_key(group, first), entry_key(group, last + 1))
+    return batch
 
 
 def measure_fsync_us(directory: Path, rounds: int = 32) -> float:

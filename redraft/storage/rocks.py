@@ -36,7 +36,7 @@ class _Translation:
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: object) -> None:
         if isinstance(error, Exception) and not isinstance(error, RedraftError):
-            raise _translate(self._doing, error) from error
+            raise translate(self._doing, error) from error
 
 
 def translated(doing: str) -> _Translation:
@@ -44,7 +44,8 @@ def translated(doing: str) -> _Translation:
     return _Translation(doing)
 
 
-def _translate(doing: str, error: Exception) -> StorageError:
+def translate(doing: str, error: Exception) -> StorageError:
+    """What RocksDB has raised, as a StorageError that says what was being done."""
     if isinstance(error, msgspec.MsgspecError):
         return DamagedDataError(f"{doing}: a record is damaged ({error})")
     if isinstance(error, OSError):

@@ -180,8 +180,7 @@ MUTATIONS = (
         ("node/blocking.py", "if not shard.raft.is_alone or shard.keyspace.waiters.replicated():", "if False:"),
     )),
     Mutation("log-cut-too-far", "the log is let go beyond the image", (
-        ("node/flusher.py", "end = point.applied.index - retained",
-         "end = min(self._shard.applied.index, point.applied.index + 3)"),
+        ("node/flusher.py", "min([flushed - retained, ", "min([self._shard.applied.index, flushed + 3, "),
     )),
     Mutation("reads-hide-by-the-clock", "a leader's reads hide what is due by its clock before the log says it", (
         ("shard/present.py", "        context.clock_ms = max(now_ms, context.now_ms)\n",

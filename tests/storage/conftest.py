@@ -7,6 +7,7 @@ import shutil
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -20,6 +21,7 @@ from redraft.node import turns
 from redraft.node.composition import Stored, add_groups, begin_to_serve, new_node
 from redraft.node.families.all import TABLE
 from redraft.node.flusher import Phase
+from redraft.node.log_damage import on_log_damaged
 from redraft.node.replica import Persist
 from redraft.server.shard_storage import DiskShardStorage
 from redraft.settings import Settings
@@ -104,6 +106,7 @@ class ShardNode:
         self.store.open_for_writing()
         self.image.open_for_writing()
         begin_to_serve(self.node, self._write)
+        self.store.survive_damage(partial(on_log_damaged, self.node))
         self.session = self.node.open_session("client", "node")
         self.answered = 0
         """Replies that the client has."""

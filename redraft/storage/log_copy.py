@@ -1,0 +1,105 @@
+"""A copy of what can be read of a damaged log store, made beside it to take its place (`log_store`).
+
+RocksDB cannot be rid of a damaged block: it reads even what was deleted when it merges files, and takes no write any
+more once that has failed. So the store is written anew. Terms, votes, the starts of the logs and the newest entries
+come from memory. Older entries are read one by one, since an iterator fails wherever any file is damaged.
+
+Invariant: a copy that is returned is durable, and was read once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from pathlib import Path
+from typing import NamedTuple
+
+from rocksdict import Options, Rdict, WriteBatch
+
+from redraft.errors import DamagedDataError
+from redraft.ids import GroupId, Index
+from redraft.raft.log import Gap
+from redraft.raft.messages import Entry
+from redraft.storage.directory import make_directory, sync_directory
+from redraft.storage.group_log import GroupLog
+from redraft.storage.log_records import decode_entry, encode_entry, encode_hard, encode_start, entry_key, state_key
+from redraft.storage.rocks import close_database, translated
+from redraft.storage.synced import FILES, Promise, SyncedMark
+
+BATCH_BYTES = 1 << 20
+
+
+class Copy(NamedTuple):
+    """What became of a copy."""
+
+    sequence: int
+    """The sequence number of its last write."""
+    gaps: dict[GroupId, Gap]
+    """The last gap of each group that has one."""
+
+
+def copy_log(old: Rdict, groups: Iterable[GroupLog], path: Path, options: Options, reason: str) -> Copy:
+    """Make a store at `path` of the groups' logs, which are in `old`; `reason` says how that is damaged. Raises
+    StorageError, and DamagedDataError where the copy is damaged too."""
+    doing = f"{reason}; writing the log anew in {path}"
+    gaps: dict[GroupId, Gap] = {}
+    with translated(doing):
+        make_directory(path)
+        new = Rdict(str(path), options)
+        try:
+            _write(new, (record for log in groups for record in _records(old, log, gaps)))
+            _read_through(new)
+            sequence = new.latest_sequence_number()
+        finally:
+            close_database(new, doing)
+        SyncedMark(path, Promise(sequence, (False,) * len(FILES))).close()
+        sync_directory(path)
+    return Copy(sequence, gaps)
+
+
+def _records(old: Rdict, log: GroupLog, gaps: dict[GroupId, Gap]) -> Iterator[tuple[bytes, bytes]]:
+    """The records of a group; it notes in `gaps` what it has to leave out."""
+    group = log.group
+    yield state_key(b"H", group), encode_hard(log.hard_state)
+    yield state_key(b"S", group), encode_start(log.start)
+    first = log.start.index + 1
+    on_disk = (_maybe_entry(old, group, Index(index)) for index in range(first, log.held_from()))
+    for index, entry in enumerate(chain(on_disk, log.held()), first):
+        if entry is None:
+            gaps[group] = Gap(Index(index))
+            continue
+        if group in gaps and gaps[group].last == index - 1:
+            gaps[group] = Gap(gaps[group].last, entry.term)
+        yield entry_key(group, index), encode_entry(entry)
+
+
+def _maybe_entry(old: Rdict, group: GroupId, index: Index) -> Entry | None:
+    """An entry, or None where it is damaged or missing."""
+    try:
+        with translated("reading the log"):
+            record = old.get(entry_key(group, index))
+        return None if record is None else decode_entry(index, record)
+    except DamagedDataError:
+        return None
+
+
+def _write(database: Rdict, records: Iterable[tuple[bytes, bytes]]) -> None:
+    """Put records into sorted files, durably."""
+    batch, size = WriteBatch(raw_mode=True), 0
+    for key, record in records:
+        batch.put(key, record)
+        size += len(record)
+        if size >= BATCH_BYTES:
+            database.write(batch)
+            batch, size = WriteBatch(raw_mode=True), 0
+    database.write(batch)
+    database.flush()
+
+
+def _read_through(database: Rdict) -> None:
+    """Have RocksDB compare the checksums of all blocks."""
+    iterator = database.iter()
+    iterator.seek_to_first()
+    while iterator.valid():
+        iterator.next()
+    iterator.status()
