@@ -23,6 +23,7 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.node.flusher import ImageDigest
 from redraft.raft.messages import OUTSIDE, ConfState, Entry, HardState, SnapshotMeta
 from redraft.shard.shard import AppliedPoint, FlushPoint
+from sim.log_store import SimGroupLog
 from support.memory_log import MemoryStorage
 
 Operation = Callable[[dict[GroupId, MemoryStorage]], None]
@@ -87,6 +88,8 @@ class Disk:
         """Whether every write and fsync fails from now on."""
         self.is_lazy = False
         """Whether entries are acknowledged before they are durable (`appendfsync everysec`)."""
+        self.before_write: Callable[[], None] = lambda: None
+        """Called by the process that runs, whose log store may be damaged."""
 
     # The log.
 
@@ -94,6 +97,7 @@ class Disk:
         """Write one batch; not durable yet. Raises StorageError."""
         if self.fails:
             raise StorageError("the simulated disk takes nothing")
+        self.before_write()
         operation(self.logs)
         self._unsynced.append(operation)
 
@@ -210,8 +214,9 @@ def _copy(log: MemoryStorage) -> MemoryStorage:
 class SimShardStorage:
     """A shard's image on a disk; implements `node.flusher.ShardStorage`."""
 
-    def __init__(self, disk: Disk, group: GroupId) -> None:
+    def __init__(self, disk: Disk, group: GroupId, log: SimGroupLog) -> None:
         self._disk = disk
+        self._log = log
         self._group = group
         self.prepared: Image | None = None
         self._prepared_keyspace: tuple[Keyspace, AppliedPoint] | None = None
@@ -258,9 +263,11 @@ class SimShardStorage:
         raise NotImplementedError
 
     def compact_log(self, index: Index) -> None:
-        """Let go of the log up to and including `index`."""
-
+        """Let go of the log up to and including `index`, unless that would leave a gap behind."""
         group = self._group
+        assert index <= self._disk.images[group].meta().index, "the log lets go of entries that the image lacks"
+        if self._log.has_gap() and index < self._log.first_index() - 1:
+            return
 
         def operation(logs: dict[GroupId, MemoryStorage]) -> None:
             if index > logs[group].start.index:
@@ -288,6 +295,7 @@ class SimShardStorage:
         if disk.logs[group].start.index < meta.index:
             disk.apply(lambda logs: logs[group].restore(meta))
         disk.sync()
+        self._log.restored()
         self.replace(self.prepared)
         loaded = self._prepared_keyspace
         self.forget_prepared()
@@ -298,6 +306,7 @@ class SimShardStorage:
         disk, group = self._disk, self._group
         disk.apply(lambda logs: logs[group].restore(SnapshotMeta(conf=OUTSIDE)))
         disk.sync()
+        self._log.restored()
         self.replace(Image(group=group))
         self.forget_prepared()
 

@@ -26,10 +26,11 @@ from msgspec import structs
 from redraft.errors import OldCopyError, RedraftError, StorageError
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.levels import NEWEST
-from redraft.node.composition import Stored, add_groups, begin_to_serve, new_node
+from redraft.node.composition import Stored, add_groups, begin_to_serve, flush_at_stop, new_node
 from redraft.node.frames import FrameError
 from redraft.node.jobs import Job
 from redraft.node.links import IncomingLink
+from redraft.node.log_damage import on_log_damaged
 from redraft.node.node import Node
 from redraft.node.pace import raft_config
 from redraft.node.peer_greeting import Cluster as ClusterName
@@ -50,6 +51,7 @@ from sim.disk import Disk, SimShardStorage
 from sim.events import MS, Events
 from sim.full_disks import DiskSpace
 from sim.links import LinkKeeper
+from sim.log_store import SimGroupLog, SimLogStore
 from sim.pulses import PulseKeeper
 from sim.snapshots import SnapshotReceiver
 from sim.watched import (
@@ -163,6 +165,7 @@ class Machine:
         self.inline = False
         self.keeper: LinkKeeper
         self.pulse: PulseKeeper
+        self.log_store: SimLogStore
         self.storages: dict[GroupId, SimShardStorage] = {}
         self.ends: dict[Session, ServerEnd] = {}
         self._tick_waits = False
@@ -246,7 +249,10 @@ class Machine:
         assert identity is not None
         disk = self.disk
         disk.is_lazy = settings.appendfsync != "always"
-        self.storages = {group: SimShardStorage(disk, group) for group in disk.images}
+        store = self.log_store = SimLogStore(lambda reason, gaps: on_log_damaged(self.node, reason, gaps))
+        disk.before_write = store.before_write
+        logs = {group: store.open(group, kept) for group, kept in disk.logs.items()}
+        self.storages = {group: SimShardStorage(disk, group, logs[group]) for group in disk.images}
         try:
             for group in disk.groups:
                 disk.begin_group(group)
@@ -274,7 +280,7 @@ class Machine:
                 node.founding.begin((each for each in identity.first_voters if each != identity.node), disk.founded)
             node.memory.keep_others = disk.keep_promises
             add_groups(
-                node, self.id, disk.logs, shards, config=self._raft_config(settings), level=self.level,
+                node, self.id, logs, shards, config=self._raft_config(settings), level=self.level,
                 adapt=self._watch, make_shard=partial(WatchedShard, self), open_shard=self._open_shard,
                 first_shards=len(self.cluster.first_groups) - 1,
             )  # fmt: skip
@@ -312,14 +318,15 @@ class Machine:
         self.wake()
         self.cluster.changed(self)
 
-    def _open_shard(self, group: GroupId, conf: ConfState) -> tuple[MemoryStorage, Stored]:
+    def _open_shard(self, group: GroupId, conf: ConfState) -> tuple[SimGroupLog, Stored]:
         """The cluster has another shard."""
         disk = self.disk
         disk.add_group(group, conf)
         self.cluster.add_group(group)
         self.cluster.invariants.opened_group(self, group)
-        storage = self.storages[group] = SimShardStorage(disk, group)
-        return disk.logs[group], Stored(storage.load(), storage)
+        log = self.log_store.open(group, disk.logs[group])
+        storage = self.storages[group] = SimShardStorage(disk, group, log)
+        return log, Stored(storage.load(), storage)
 
     def _watch(self, side: Side) -> None:
         """Have a side's parts tell what they do."""
@@ -416,9 +423,8 @@ class Machine:
                 if not has_run:
                     job.run()
                 job.done()
-            if node.shutdown_requested is None or node.shutdown_requested.flush:
-                for side in node.sides:
-                    side.flusher.run_to_end()
+            flush_at_stop(node)
+            assert not self.log_store.has_gap(), f"node {self.id} stops in order, and leaves a gap in its log"
             self.disk.sync()
         except StorageError as error:
             self.fail(error)

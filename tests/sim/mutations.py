@@ -307,6 +307,12 @@ MUTATIONS = (
     Mutation("new-image-of-changes", "an image that is made anew has only the keys that have changed of late", (
         ("shard/shard.py", "            database.dirty_all()\n", "            pass\n"),
     ), only="damage_image kill"),
+    Mutation("log-cut-before-the-image", "a damaged log is cut behind its gap by a flush that began too early", (
+        ("node/flusher.py", "if self.gap_end <= flushed:", "if True:"),
+    ), only="damage_log"),
+    Mutation("gap-stays", "the gap of a damaged log is left to the flushes that come anyway", (
+        ("node/log_damage.py", "side.flusher.cover_gap(starts[group].index)", "pass"),
+    ), only="damage_log stop"),
     Mutation("proof-without-secret", "nodes prove who they are without the secret", (
         ("node/peer_greeting.py", "key = cluster.key(introduced=told is not None)", 'key = b""'),
     ), only="stranger"),

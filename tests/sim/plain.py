@@ -23,7 +23,7 @@ from redraft.commands.table import CommandTable
 
 ATOMS = (type(None), bool, int, float, str, bytes, bytearray, Enum)
 NAMED_ONLY = (Random, FunctionType, MethodType, BuiltinFunctionType, ModuleType, type, Command, CommandTable, Exception)
-ELSEWHERE = ("sim.cluster", "sim.events", "sim.machine", "sim.wires", "sim.disk")
+ELSEWHERE = ("sim.cluster", "sim.events", "sim.machine", "sim.wires", "sim.disk", "sim.log_store")
 """Modules of the simulator whose objects a node's callbacks lead to: not of the node."""
 
 

@@ -22,6 +22,7 @@ from sim.full_disks import FullDisks
 from sim.hoards import Hoards
 from sim.huge_values import HugeValues
 from sim.image_chaos import ImageChaos
+from sim.log_chaos import LogChaos
 from sim.long_scripts import LongScripts
 from sim.occasions import Occasions
 from sim.operators import Operators
@@ -152,6 +153,7 @@ class Run:
         self.talk = Talk(self.clients) if talks or Random(f"{seed}/talk").random() < TALKING else None
         self.occasions: list[Occasions] = [
             ImageChaos(self.clients, self.chaos),
+            LogChaos(self.clients, self.chaos),
             Strangers(self.clients, self.chaos),
             HugeValues(self.clients, self.chaos),
             Operators(self.clients, self.chaos),
@@ -208,6 +210,10 @@ class Run:
         if chaos.checks_time and chaos.wrong_clocks:
             cluster.run_until(chaos.leads_by_a_right_clock, SETTLE_NS, "a node whose wall clock is wrong leads")
         cluster.run_until(cluster.invariants.nobody_waits, SETTLE_NS, "a wait outlives its client")
+        cluster.run_until(
+            lambda: not any(machine.log_store.has_gap() for machine in cluster.up()), SETTLE_NS,
+            "a log keeps the gap that damage has left",
+        )  # fmt: skip
         if chaos.evicts:
             return
         violations = clients.violations(reads_count=not self.beyond_drift)
