@@ -151,6 +151,17 @@ class CommandTable:
             return None
         return command if command.accepts(min(lengths)) and command.accepts(max(lengths)) else None
 
+    def are_alike(self, commands: list[list[bytes]]) -> bool:
+        """Whether `lookup` gives all of them the same command, or the same error. Where commands are renamed the answer
+        is no, since `lookup` may have changed some of their names."""
+        first = commands[0]
+        if self._hidden:
+            return False
+        command = self.by_name.get(first[0])
+        if command is None or command.subcommands:
+            return commands.count(first) == len(commands)  # an error may repeat the arguments
+        return len({(argv[0], len(argv)) for argv in commands}) == 1
+
     def _find_call(self, call: tuple[bytes, int]) -> Command | None:
         """The command of a name that takes so many arguments, if it is no container; remembered for the next time."""
         name, argc = call

@@ -86,6 +86,8 @@ class Away:
                 turns.rest(session)
                 return
             found = node.resolver.resolve(session, argv, None)
+            if not position and found.error is not None and node.router.refuse_run(session, found, commands):
+                return
             command = found.command
             waits = command is not None and found.where in _MAY_WAIT and may_wait(command, argv)
             if gathered.commands and (waits or found.where not in JOINS[where]):

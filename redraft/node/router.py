@@ -8,7 +8,7 @@ CLIENT REPLY), and any that blocks, waits until the session owes nothing: the co
 backlog.
 
 `route` is the hot path and flat on purpose: a plain session (no MULTI, authenticated, …) on a plain node (no monitor,
-not paused, not loading) pays one table look-up and one arity check before its handler. All else is in `dispatch`.
+not paused, not loading) pays one table look-up and one arity check before its handler. All else is in `act`.
 
 The two roads must answer alike, so they stand in one file, which is longer than most.
 """
@@ -26,7 +26,7 @@ from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED
 from redraft.errors import CommandError
 from redraft.node.permission import LEADER, Permission
 from redraft.node.resolver import Resolved, Where
-from redraft.node.session import NO_REPLY, Session
+from redraft.node.session import NO_REPLY, ReplyMode, Session
 from redraft.node.turns import walk_ns
 from redraft.resp.encoder import encode, encode_all
 from redraft.resp.reply import QUEUED
@@ -205,7 +205,10 @@ class Router:
                         if node.watches.watchers:
                             node.watches.on_batched(command, argv, session.database, batch)
                         continue
-            if not self.dispatch(session, argv, permission):
+            found = node.resolver.resolve(session, argv, permission)
+            if position == 1 and found.error is not None and self.refuse_run(session, found, commands):
+                return
+            if not self.act(session, found, argv, permission):
                 session.backlog.extend(commands[position - 1 :])
                 return
             if session.is_blocked():
@@ -330,9 +333,20 @@ class Router:
 
     # The long road.
 
-    def dispatch(self, session: Session, argv: list[bytes], permission: Permission | None) -> bool:
-        """Look at one command, without a permission one that needs no data; False when it must wait in the backlog."""
-        return self.act(session, self._node.resolver.resolve(session, argv, permission), argv, permission)
+    def refuse_run(self, session: Session, found: Resolved, commands: list[list[bytes]]) -> bool:
+        """Give all commands of a chunk the refusal that was found for the first, where they are alike and a refusal
+        changes nothing for the next one. Returns whether it did."""
+        where, _, error = found
+        if len(commands) == 1 or error is None or where is not Where.REFUSED or commands[0][0].lower() in HTTP:
+            return False
+        if session.multi is not None or session.reply_mode is not ReplyMode.ON or session.close_after_reply:
+            return False
+        if not self._node.table.are_alike(commands):
+            return False
+        self._node.statistics.errors.count(error.text, len(commands))
+        session.answer_encoded(encode(self.refused(session, commands[0], error), session.protocol) * len(commands))
+        self._close_if_owed_too_much(session)
+        return True
 
     def act(self, session: Session, found: Resolved, argv: list[bytes], permission: Permission | None) -> bool:
         """Carry out the resolver's decision for a command that involves no other node; False if it must wait in the

@@ -12,9 +12,9 @@ NO_CODE = "ERR"
 class ErrorCounts(dict[str, int]):
     """The errors of each code."""
 
-    def count(self, text: str) -> None:
-        """An error with this text was answered."""
+    def count(self, text: str, times: int = 1) -> None:
+        """An error with this text was answered, so many times."""
         code, space, _ = text[:CODE_CHARS].partition(" ")
         if not space or not code.isprintable() or (code not in self and len(self) >= MOST_CODES):
             code = NO_CODE
-        self[code] = self.get(code, 0) + 1
+        self[code] = self.get(code, 0) + times

@@ -52,7 +52,7 @@ def test_a_flood_before_auth_has_turns_too(world: World) -> None:
     world = World(requirepass="secret")
     world.clock.look_ns = LOOK_NS
     client, other = world.connect(), world.connect()
-    client.send(b"PING\n" * 20_000 + b"AUTH secret\r\n" + PING)
+    client.send(b"PING\nGET k\n" * 10_000 + b"AUTH secret\r\n" + PING)
     world.tick()
     assert client.session.unread
     other.send(b"AUTH secret\r\n" + PING)
@@ -142,7 +142,7 @@ def test_a_protocol_error_is_told_behind_all_that_was_sent_before(busy: World) -
 
 def test_a_client_that_rests_and_goes_leaves_nothing(busy: World) -> None:
     client = busy.connect()
-    client.send(b"x\n" * 200_000)
+    client.send(b"x\ny\n" * 200_000)
     busy.tick()
     assert busy.node.has_rest()
     client.hang_up()
