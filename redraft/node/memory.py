@@ -28,7 +28,8 @@ the others may have days that are missing here, and be on their way: they are wa
 What cannot be recognised: a node whose whole disk went back (a snapshot of a volume or of a virtual machine), when
 nobody is there who knows that it had more. Of three nodes, one was cut off, the second acknowledged what the third
 wrote, and is put back to a snapshot that was taken while it ran; then the third stops: the first knows of nothing.
-(Had the second been started since, and the first heard of that, it would be recognised by its starts.)
+(Had the second been started since, and the first heard of that, it would be recognised by its starts.) Nor is
+a directory known by a start that it lacks once it has had `MOST_STARTS` others that the witness has not heard of.
 
 Invariants: nobody is remembered to have promised less than before while it is an ordinary member; what is remembered
 of one that has forgotten stays until it is whole.
@@ -161,7 +162,7 @@ class Memory:
     def __init__(self, node: Host) -> None:
         self._node = node
         self.token = ""
-        """The name of this life, drawn at random at each start."""
+        """The name of this life."""
         self.born_ns = 0
         """When the data directory was made, as its file system says; 0 where it says nothing."""
         self.keep_lives: Callable[[bytes], None] = lambda data: None
@@ -387,7 +388,10 @@ class Memory:
 
     def _for(self, peer: NodeId, told: GroupStanding, raft: RaftNode) -> GroupStanding:
         """A group's standing, together with what this node remembers about the receiver."""
-        return structs.replace(told, of_you=self._known(peer, GroupId(told.group), raft))
+        known, heard = self._known(peer, GroupId(told.group), raft), self._heard.get(peer)
+        if known.later_token and heard is not None and has_forgotten(heard.starts, told.group, known.newest()):
+            known = known.as_of_newest()  # an older version reads nothing of a later life
+        return structs.replace(told, of_you=known)
 
     def _known(self, peer: NodeId, group: GroupId, raft: RaftNode) -> Remembered:
         """What a node is known to have promised in a group. Nothing is kept about removed nodes."""
@@ -424,8 +428,7 @@ class Memory:
         if not raft.conf.is_unknown and has_forgotten(self._lives.starts, told.group, told.of_you):
             if not raft.is_alone and is_overtaken(self._lives.starts, told.of_you):
                 self._follow_later_life(told.of_you.newest().number)
-            known = structs.replace(told.of_you.newest(), position=told.of_you.position)
-            self._forget(GroupId(told.group), raft, known, f"node {sender} remembers")
+            self._forget(GroupId(told.group), raft, told.of_you.as_of_newest(), f"node {sender} remembers")
 
     def _follow_later_life(self, number: int) -> None:
         """Begin a life after that of another process, which may have promised anything in any group."""
@@ -440,8 +443,8 @@ class Memory:
             side.stir()
         self._keep_lives()
         log.error(
-            "this node has run on another copy of its directory, and lacks what it acknowledged there. It gives no"
-            " vote, and does not count, until it has heard all others and caught up"
+            "others know of a start of this node that its directory lacks: that was put back, or a copy of it has run"
+            " meanwhile. It gives no vote, and does not count, until it has heard all others and caught up"
         )
         self._tell_all()
 
@@ -459,8 +462,12 @@ class Memory:
                 )  # fmt: skip
             life = standing.starts[-1]
             if life.number > known.newest().number:
+                if has_forgotten(standing.starts, group, known.newest()):
+                    known = known.as_of_newest()  # the sender may not have been told yet that it lacks this life
                 known = structs.replace(known, later_token=life.token, later_number=life.number)
             self._remember(sender, group, known)
+            if raft.rests and raft.leader_id == sender:
+                self._node.sides[group - FIRST_SHARD_GROUP].stir()  # it leads no more, and nothing else would say so
             raft.distrust(sender, knows_it=told.forgetful)
             return
         position = Position() if sender in self._node.members.without(group) else max(known.position, told.promised)
@@ -486,6 +493,10 @@ class Memory:
 
     def _forget(self, group: GroupId, raft: RaftNode, known: Remembered, who: str) -> None:
         if raft.is_alone:
+            # It goes on with what it has. Others must hear that, or they would distrust it when they join the group.
+            self._lives.forgotten[group] = known
+            self._say_what_is_lost(group, raft.log_end(), is_remembered=True)
+            self._become_whole(group)
             return
         before, end = self._lives.forgotten.get(group), raft.log_end()
         if before is not None and (before.position > end or known.position <= end):  # else it was only a doubt

@@ -1,9 +1,10 @@
 """What nodes tell each other of promises: how far the teller is, and how far the receiver had been.
 
-A *life* is one run of a node's process, known by a token that is drawn at its start. A node keeps the tokens of its
-last starts, each with how far its groups' logs went then (`Start`), and tells them. So a copy of a directory is known
-by a start that the node has had and the copy has not, and a disk that was put back or has lost writes by what the log
-had at the first start after a life, when more had been promised in it.
+A *life* is one run of a node's process, known by a token that is drawn at its start. (A process that is overtaken by a
+copy of its directory begins another life, as if it had been started again: see `memory`.) A node keeps the tokens of
+its last starts, each with how far its groups' logs went then (`Start`), and tells them. So a copy of a directory is
+known by a start that the node has had and the copy has not, and a disk that was put back or has lost writes by what the
+log had at the first start after a life, when more had been promised in it.
 
 Example. Node 3 promised entry 300 in the life a, and others remember that. It comes back as the life c with the
 starts a, c; at c its log went to entry 100: it has forgotten. It comes back with the starts x, c: it has forgotten
@@ -22,7 +23,7 @@ from redraft.raft.messages import Position
 
 
 class Start(msgspec.Struct, frozen=True, array_like=True):
-    """One start of a node."""
+    """The beginning of one life of a node."""
 
     token: str
     ends: dict[int, Position] = {}
@@ -43,7 +44,7 @@ class Remembered(msgspec.Struct, frozen=True, array_like=True):
     """The number of the start with which that process began."""
     position: Position = Position()
     later_token: str = ""
-    """A later life that was catching up when it was last heard. It may have done so since, and promised anything."""
+    """A later life that was not trusted when it was last heard. It may have caught up since, and promised anything."""
     later_number: int = 0
 
     def newest(self) -> Remembered:
@@ -51,6 +52,10 @@ class Remembered(msgspec.Struct, frozen=True, array_like=True):
         if self.later_token:
             return Remembered(self.later_token, self.later_number)
         return Remembered(self.token, self.number)
+
+    def as_of_newest(self) -> Remembered:
+        """The last life that is known, with the promises of the earlier one: a node that lacks it lacks those too."""
+        return msgspec.structs.replace(self.newest(), position=self.position)
 
 
 class Had(msgspec.Struct, frozen=True, array_like=True):

@@ -207,6 +207,7 @@ class Leader:
         """Discard a member's progress, which is no longer true, and probe its log again."""
         if member in self.followers:
             self.followers[member] = Progress(Index(self._log.last_index + 1))
+            self._rounds.hold_only_until(quorum.reached(self._conf, self._held_until_ms))
             self._to_send = True
 
     # Sending.

@@ -487,8 +487,8 @@ class RaftNode:
             self._votes.pop(member, None)
 
     def on_new_life(self, member: NodeId) -> None:
-        """Another member was started again. If it is forgetful already, nobody looks whether it has lost even more, and
-        it no longer knows how far it has caught up: so its leader finds that out anew."""
+        """Another member has begun a new life. If it is forgetful already, nobody looks whether it has lost even more,
+        and it may not know how far it has caught up: so its leader finds that out anew."""
         if self.leader is not None and member in self.distrusted:
             self.leader.begin_anew(member)
 

@@ -71,8 +71,8 @@ class Rounds:
         self.lease_until_ms = max(self.lease_until_ms, until_ms)
 
     def hold_only_until(self, until_ms: int) -> None:
-        """The voters have changed, and a majority of the new ones is held until then: those who gave a longer lease may
-        be too few now to prevent an election."""
+        """A majority is held only until then, since the voters have changed or one has forgotten its promise: those who
+        gave a longer lease may be too few now to prevent an election."""
         self.lease_until_ms = min(self.lease_until_ms, until_ms)
 
     def revoke_leases(self) -> None:

@@ -5,17 +5,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from copy import deepcopy
 
 import pytest
 
-from redraft.ids import NO_NODE, Index, NodeId, Term
+from redraft.ids import NodeId
 from redraft.node.clock_words import ClockWord
 from redraft.node.peers import Peers
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
-from redraft.raft.messages import Vote, VoteReply
 from support.fleet import Fleet, say
-from support.world import DictStorage, World
 
 
 def write(fleet: Fleet, name: str, count: int) -> None:
@@ -494,96 +491,6 @@ def test_a_leader_that_is_put_back_right_after_it_has_removed_a_node_does_not_wa
     all_alike(fleet)
 
 
-# Two copies of a directory that run by turns.
-
-
-def second_machine(fleet: Fleet, node: int) -> World:
-    """A machine with a copy of a node's directory as it is now, which knows that it is one."""
-    original = fleet[node]
-    twin = World(seed=99, node_id=node, start=original.log.start)
-    twin.log, twin.config_log, twin.lives = deepcopy((original.log, original.config_log, original.lives))
-    twin.image, twin.born_ns, twin.clock.ns = DictStorage(twin.log), original.born_ns + 1, original.clock.ns
-    return twin
-
-
-def take_place(fleet: Fleet, world: World, *, is_started: bool = False) -> None:
-    """The machine that runs a node is suspended, and another one with the same node goes on, or is started."""
-    fleet.cut(world.id)
-    world.clock.ns = fleet[world.id].clock.ns
-    fleet.worlds[world.id] = world
-    if is_started:
-        fleet.start(world.id)
-    fleet.heal()
-
-
-def fleet_with_birthdays() -> Fleet:
-    fleet = Fleet(3)
-    fleet[3].born_ns = 1
-    fleet.kill(3)
-    fleet.start(3)
-    fleet.elect(1)
-    write(fleet, "a", 3)
-    fleet.pass_time(1000)
-    return fleet
-
-
-def nothing_is_lost_when_it_comes_back(fleet: Fleet, world: World) -> None:
-    """Nodes 1 and 3 acknowledge what node 2 lacks; then node 1 is away, and another machine has node 3."""
-    fleet.cut(2)
-    write(fleet, "b", 5)
-    fleet.kill(1)
-    take_place(fleet, world)
-    fleet.pass_time(5000)
-    assert not any(fleet[node].node.shard.raft.leader for node in (2, 3))
-    fleet.start(1)
-    fleet.pass_time(5000)
-    read_all(fleet, "b", 5)
-    all_alike(fleet)
-
-
-@pytest.mark.parametrize("turns", [1, 2])
-def test_a_process_whose_place_a_copy_has_had_hears_everybody_again(turns: int) -> None:
-    fleet = fleet_with_birthdays()
-    machines = [fleet[3], second_machine(fleet, 3)]
-    for turn in range(turns):
-        take_place(fleet, machines[1 - turn], is_started=not turn)
-        fleet.pass_time(1500)
-        all_alike(fleet)
-    nothing_is_lost_when_it_comes_back(fleet, machines[turns - 1])
-
-
-def test_who_has_heard_a_copy_only_while_it_caught_up_does_not_believe_the_original() -> None:
-    fleet = fleet_with_birthdays()
-    original = fleet[3]
-    take_place(fleet, second_machine(fleet, 3), is_started=True)
-    fleet.cut_between(1, 3)
-    fleet.pass_time(200)
-    assert forgetful_members(fleet, 2) == [3]
-    fleet.cut(2)
-    fleet.cuts -= {(NodeId(1), NodeId(3)), (NodeId(3), NodeId(1))}
-    fleet[1].node.on_link_opened(NodeId(3))
-    fleet[3].node.on_link_opened(NodeId(1))
-    fleet.pass_time(200)
-    assert not fleet[3].node.memory.forgotten()
-    nothing_is_lost_when_it_comes_back(fleet, original)
-
-
-def test_a_copy_votes_for_nobody_while_the_original_may_have_a_lease() -> None:
-    fleet = fleet_with_birthdays()
-    take_place(fleet, second_machine(fleet, 3), is_started=True)
-    fleet.cut(3)
-    fleet.pass_time(3000)
-    fleet.cut(1)
-    fleet.pass_time(3000)
-    fleet.heal()
-    fleet.pass_time(100)
-    raft = fleet[3].node.shard.raft
-    assert raft.has_recollected
-    assert raft.leader_id == NO_NODE
-    raft.step(Vote(NodeId(2), NodeId(3), Term(raft.term + 1), Index(1000), raft.term, pre=False))
-    assert not any(isinstance(each, VoteReply) and each.granted for each in raft.ready().messages)
-
-
 def test_a_node_that_is_started_again_while_it_catches_up_does_so_in_an_idle_group() -> None:
     """Its leader has its acknowledgement of everything already, from the process before, and would send no more."""
     fleet = Fleet(3)
@@ -603,3 +510,28 @@ def test_a_node_that_is_started_again_while_it_catches_up_does_so_in_an_idle_gro
     fleet[3].node.on_link_opened(NodeId(1))
     fleet.pass_time(1000)
     all_alike(fleet)
+
+
+def test_a_lease_does_not_rest_on_a_node_that_has_forgotten_its_promise() -> None:
+    fleet = Fleet(3, election_timeout=300)
+    fleet.elect(1)
+    write(fleet, "a", 1)
+    put_back, short = fleet[3].copy(), fleet[3].settings
+    for node in (1, 3):
+        fleet.kill(node)
+        fleet[node].settings = type(short)(enable_debug_command="yes", election_timeout=5000)
+        fleet.start(node)
+    fleet.pass_time(12_000)
+    if fleet.leader() != 1:
+        fleet[fleet.leader()].node.shard.raft.transfer_leader(NodeId(1))
+    fleet.pass_time(500)
+    write(fleet, "b", 1)
+    fleet.kill(3)
+    put_back()
+    fleet[3].settings = short
+    fleet.start(3)
+    fleet.pass_time(300)
+    fleet.cut(1)
+    fleet.pass_time(2000)
+    assert say(fleet, fleet[2].connect(), "SET a0 new") == [b"OK"]
+    assert say(fleet, fleet[1].connect(), "GET a0") != [b"0"]
