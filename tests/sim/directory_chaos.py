@@ -147,8 +147,10 @@ class DirectoryChaos:
         ends_ns = cluster.events.now_ns + TURN_NS
 
         def look(_: object) -> None:
-            if comes.up and comes.catches_up() and comes.id in cluster.members():
+            if comes.id in cluster.members() and not self._has_the_place(comes):
                 require(cluster.events.now_ns < ends_ns, f"m{comes.number} does not catch up in its copy's place")
+                require(not comes.outcast, f"m{comes.number} is told to stop, though its copy is silent")
+                comes.start()
                 cluster.events.after(LOOK_NS, look)
             elif turns_left:
                 self._leave_one_behind(comes, lambda: self._take_turn(goes, comes, turns_left - 1, then))
@@ -157,6 +159,15 @@ class DirectoryChaos:
                 then(None)
 
         cluster.events.after(LOOK_NS, look)
+
+    def _has_the_place(self, machine: Machine) -> bool:
+        """Whether a machine has caught up, and all other members have let it in. (One that still waits at a door would
+        be told to stop when its copy is back.)"""
+        if not machine.up or machine.catches_up():
+            return False
+        others = [self._cluster.machine_of(node) for node in self._cluster.members() if node != machine.id]
+        links = [each.node.incoming.link_of(machine.id) for each in others if each is not None and each.up]
+        return all(link is not None and link.life == machine.node.door.introduction.life for link in links)
 
     def _leave_one_behind(self, machine: Machine, then: Callable[[], None]) -> None:
         """A follower is cut off while a machine goes on acknowledging. `then` comes when it is back, and the leader is
