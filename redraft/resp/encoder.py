@@ -61,7 +61,7 @@ def encode(value: Any, protocol: int) -> bytes:
 
 
 def encode_all(values: list[Any], protocol: int) -> bytes:
-    """Several whole replies. A run of writes is mostly answered OK, each of them; one of reads has strings."""
+    """Several whole replies. A run of writes is mostly answered with OK or with numbers; one of reads has strings."""
     if len(values) == 1:
         return encode(values[0], protocol)
     if values[0] is OK and values[-1] is OK and values.count(OK) == len(values):
@@ -69,14 +69,20 @@ def encode_all(values: list[Any], protocol: int) -> bytes:
     if type(values[0]) is bytes and list(map(type, values)).count(bytes) == len(values):
         packed: bytes = hiredis.pack_command(tuple(values))  # an array of them: without its header they are replies
         return packed[packed.index(b"\n") + 1 :]
+    if type(values[0]) is int and list(map(type, values)).count(int) == len(values):
+        return b":%d\r\n" * len(values) % tuple(values)
     return b"".join([encode(value, protocol) for value in values])
 
 
 def encode_each(values: list[Any], protocol: int) -> list[bytes]:
     """Several whole replies, each by itself."""
+    null = _NULL[protocol]
     return [
-        b"$%d\r\n%b\r\n" % (len(value), value) if type(value) is bytes else encode(value, protocol) for value in values
-    ]
+        b"$%d\r\n%b\r\n" % (len(value), value) if type(value) is bytes
+        else null if value is None
+        else encode(value, protocol)
+        for value in values
+    ]  # fmt: skip
 
 
 def encode_into(out: list[bytes], value: Any, protocol: int) -> None:

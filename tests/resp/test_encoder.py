@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from redraft.errors import CommandError
-from redraft.resp.encoder import MANY_STRINGS, encode, encode_all, encode_into, format_double
+from redraft.resp.encoder import MANY_STRINGS, encode, encode_all, encode_each, encode_into, format_double
 from redraft.resp.reply import (
     EMPTY_ARRAY,
     NIL_ARRAY,
@@ -156,7 +156,8 @@ def test_statuses_are_equal_by_their_text() -> None:
 def test_several_replies_are_what_each_is_alone(protocol: int) -> None:
     runs: list[list[Any]] = [
         [OK, OK], [b"", b"a\r\nb", b"x" * 2000], [b"a", None], [None, b"a"], [b"a", bytearray(b"b")], [1, 2],
-        [b"a", [b"b"]],
+        [b"a", [b"b"]], [0, -1, 1024, 2**63], [1, True], [1, None, b"a"], [1, 1.0],
     ]  # fmt: skip
     for replies in runs:
         assert encode_all(replies, protocol) == b"".join(encode(reply, protocol) for reply in replies)
+        assert encode_each(replies, protocol) == [encode(reply, protocol) for reply in replies]
