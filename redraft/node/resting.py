@@ -158,6 +158,9 @@ class Resting:
         for side in node.sides if is_full else ():
             if side.rests and side.shard.raft.leader is not None and side.evictable_bytes():
                 side.stir()
+        for side in node.sides[1:] if node.sides[0].clocks.is_wrong else ():
+            if side.shard.raft.leader is not None and not side.shard.raft.is_alone:
+                side.stir()  # it is to hand over, which it finds out only while it is awake (`clocks`)
         self._listen()
         return begun > 0
 

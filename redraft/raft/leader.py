@@ -366,9 +366,12 @@ class Leader:
             self.followers[member].active = True
 
     def _is_active(self, member: NodeId) -> int:
+        """Whether a member counts for the check of the quorum. A forgetful one does while it lacks this term's first
+        entry: a leader that needs it for a majority must stay until it has caught up, however long a snapshot takes."""
         if member == self._config.id:
             return 1
-        return int(self.followers[member].active and member not in self._distrusted)
+        progress = self.followers[member]
+        return int(progress.active and (member not in self._distrusted or progress.match < self.first_index))
 
     # Answers.
 

@@ -263,3 +263,10 @@ def test_a_shard_that_rests_is_exported_by_its_leader_and_by_nobody_else(fleet: 
         fleet.pass_time(500)
         (reply,) = client.replies()
         assert text in str(reply)
+
+
+def test_a_node_whose_wall_clock_goes_wrong_gives_up_the_shards_that_rest(fleet: Fleet) -> None:
+    fleet[2].clock.wall_ms += 60_000
+    fleet.pass_time(6000)
+    assert not any(side.shard.raft.leader for side in fleet[2].node.sides)
+    assert resting(fleet) == {1: [1, 2, 3], 2: [1, 2, 3], 3: [1, 2, 3]}

@@ -11,6 +11,7 @@ from redraft.raft.errors import DivergedError
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import (
     Append,
+    AppendReply,
     ConfState,
     Entry,
     EntryKind,
@@ -102,3 +103,20 @@ def test_a_member_that_has_forgotten_something_gives_no_lease(*, forgets: bool) 
     assert leader.leader is not None
     leader.step(HeartbeatReply(FORGETFUL, LEADER, leader.term, leader.leader._rounds.newest))
     assert leader.has_lease(10_001) != forgets
+
+
+@pytest.mark.parametrize("has_all", [False, True])
+def test_a_leader_stays_while_a_forgetful_member_that_it_needs_catches_up(*, has_all: bool) -> None:
+    """One that has caught up and is forgetful still waits for somebody else, and keeps no leader."""
+    cluster = Cluster(2, tick_ms=100)
+    raft = cluster.members[LEADER].raft
+    raft.campaign()
+    cluster.settle()
+    cluster.cut = lambda message: True
+    raft.distrust(FORGETFUL, knows_it=True)
+    if has_all:
+        raft.step(AppendReply(FORGETFUL, LEADER, raft.term, raft.last_index, 0, index_term=raft.term))
+    for tick in range(3 * raft.election_ticks):
+        raft.tick(100 * tick)
+        raft.step(HeartbeatReply(FORGETFUL, LEADER, raft.term, 0))
+    assert (raft.leader is None) == has_all
