@@ -378,9 +378,7 @@ class Invariants:
         committed = facts.committed
         log = raft._log
         low = max(since + 1, log.first_index)
-        if low > raft.commit_index:
-            return
-        entries = []
+        entries = self._let_go_unseen(facts, raft) if self.acknowledged_is_durable else []
         while low <= raft.commit_index:
             found = log.entries(Index(low), 1 << 30)
             entries += found
@@ -408,6 +406,18 @@ class Invariants:
                 known = [conf for index, conf in raft._confs._states if index <= raft.commit_index]
                 facts.conf_of_commit = known[-1] if known else raft.conf
                 self._require_majority(group, entry)
+
+    @staticmethod
+    def _let_go_unseen(facts: GroupFacts, raft: RaftNode) -> list[Entry]:
+        """The entries that a node has committed and let go of in one event, since it has found its log damaged."""
+        found: list[Entry] = []
+        last = Index(raft.first_index - 1)
+        if last > len(facts.committed):
+            term = raft._log.term(last)
+            for index in range(last, len(facts.committed), -1):
+                entry, term = facts.entries[Index(index), term]
+                found.insert(0, entry)
+        return found
 
     def _require_majority(self, group: GroupId, entry: Entry) -> None:
         facts = self.groups[group]
