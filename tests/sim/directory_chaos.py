@@ -151,6 +151,8 @@ class DirectoryChaos:
                 require(cluster.events.now_ns < ends_ns, f"m{comes.number} does not catch up in its copy's place")
                 require(not comes.outcast, f"m{comes.number} is told to stop, though its copy is silent")
                 comes.start()
+                if cluster.events.now_ns > ends_ns - TURN_NS // 2:
+                    cluster.calm()  # it waits for all voters, and one may have stopped that was asked to long ago
                 cluster.events.after(LOOK_NS, look)
             elif turns_left:
                 self._leave_one_behind(comes, lambda: self._take_turn(goes, comes, turns_left - 1, then))
