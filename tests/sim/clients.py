@@ -434,7 +434,8 @@ class Client:
                     self._ask(*following)
                 return
             if named is not None and self._names.random() < 0.3:
-                self._then = lambda again: self._is_same(named, self._key, now_ns, reply, again)
+                asked_ns = self._call_ns
+                self._then = lambda again: self._is_same(named, self._key, asked_ns, reply, again)
                 self._ask(None, [named])
                 return
             if named is not None:
