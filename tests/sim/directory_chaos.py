@@ -139,6 +139,7 @@ class DirectoryChaos:
         self._tell(f"m{comes.number} takes the place of m{goes.number}")
         comes.forgotten, comes.stands_by, goes.stands_by = dict(goes.disk.logs), False, True
         goes.forgotten = {}
+        cluster.invariants.put_back(comes)
         goes.pause()
         if not turns_left:
             goes.kill()

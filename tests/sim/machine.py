@@ -858,7 +858,9 @@ class Machine:
             return group not in self.forgotten
         had, has = self.forgotten[group], self.disk.kept[group]
         ends = [(log.term(log.last_index()), log.last_index()) for log in (has, had)]
-        return has.hard_state.term >= had.hard_state.term and ends[0] >= ends[1]
+        # A term in which it had only asked for votes may never come for the others.
+        term = min(had.hard_state.term, max(self.cluster.invariants.groups[group].leaders, default=0))
+        return has.hard_state.term >= term and ends[0] >= ends[1]
 
     def rafts(self) -> tuple[tuple[GroupId, RaftNode], ...]:
         """The members of its groups."""
