@@ -152,9 +152,15 @@ class Scripts:
         return self._interpreter.memory_bytes()
 
     def _new_interpreter(self) -> Interpreter:
-        """A new interpreter with its own random seed: scripts use random numbers as names, also across a change of
-        leader."""
-        return Interpreter(memory_limit=self._node.settings.lua_memory_limit, seed=self._node.clock.monotonic_ns())
+        """A new interpreter. Scripts that may write draw by their entry's seed; others by one of this node's, since
+        random numbers are used as names."""
+        node = self._node
+        return Interpreter(
+            memory_limit=node.settings.lua_memory_limit, seed=node.clock.monotonic_ns(), take_seed=self._take_seed
+        )
+
+    def _take_seed(self) -> int | None:
+        return self._node.shard.trial.take_seed()
 
     def _follow_limit(self) -> None:
         self._interpreter = self._new_interpreter()

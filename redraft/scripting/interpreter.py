@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from redraft.errors import CommandError
@@ -16,9 +17,11 @@ class Interpreter:
 
     `memory_limit`, in bytes, is for all that Lua holds: compiled scripts, and what the running one makes. A script that
     needs more ends with an error, and the next finds a new Lua state. `seed` begins the sequence of `math.random`.
+    `take_seed` is asked before each draw: a number of 32 bits begins the sequence anew, None lets it go on.
     """
 
-    def __init__(self, *, memory_limit: int, seed: int = 0) -> None:
+    def __init__(self, *, memory_limit: int, seed: int = 0, take_seed: Callable[[], int | None] = lambda: None) -> None:
+        self._take_seed = take_seed
         self._memory_limit = memory_limit
         self._seed = seed
         self._state: State | None = None
@@ -129,7 +132,7 @@ class Interpreter:
         if self._state is not None and self._state.is_crowded():
             self.reset()
         if self._state is None:
-            self._state = State(self._memory_limit, self._seed)
+            self._state = State(self._memory_limit, self._seed, self._take_seed)
             self._seed += 1  # no Lua state repeats what an earlier one drew
         return self._state
 

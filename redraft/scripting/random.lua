@@ -1,6 +1,8 @@
--- math.random as Redis has it: a sequence of its own, which the same seed begins anew on every machine.
+-- math.random as Redis has it: a sequence of its own, which the same seed begins anew on every machine. It also
+-- begins anew when the host has a new seed, which only scripts that draw pay for.
 
-local private = ...
+local private, host = ...
+local take_seed = host.take_seed
 local floor, error, select, tonumber, type = math.floor, error, select, tonumber, type
 local random, randomseed = math.random, math.randomseed
 
@@ -14,6 +16,8 @@ end
 private.seed = seed
 
 local function draw()
+  local number = take_seed()
+  if number then seed(number) end
   local product = 0xECE66D * low + 0xB
   local carry = floor(product / 2 ^ 24)
   high = (0x5DE * low + 0xECE66D * high + carry) % 2 ^ 24
@@ -41,5 +45,6 @@ end
 function contents.randomseed(...)
   local number = tonumber((...))
   if not number then return randomseed(...) end
+  take_seed() -- the script's own seed counts
   seed(number < 0 and -floor(-number) or floor(number))
 end

@@ -85,7 +85,7 @@ class Series(NamedTuple):
 class State:
     """A Lua state with Redis's globals."""
 
-    def __init__(self, memory_limit: int, seed: int) -> None:
+    def __init__(self, memory_limit: int, seed: int, take_seed: Callable[[], int | None]) -> None:
         self.exhausted = False
         """Whether memory ran out. Such a state must not be used again."""
         self._memory_limit = memory_limit
@@ -131,6 +131,7 @@ class State:
                 b"set_repl": self._set_repl,
                 b"set_protocol": self._set_protocol,
                 b"sha1": self._sha1,
+                b"take_seed": take_seed,
             }
         )
         load = runtime.eval(b"loadstring")

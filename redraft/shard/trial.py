@@ -137,6 +137,13 @@ class Trial:
         """What the scripts of each owner have taken in this trial."""
         self._uncharged_ns = 0
         """What scripts have taken since an owner was last charged."""
+        self._seed: int | None = None
+        """The last trial's seed for `math.random`, until a script has drawn by it."""
+
+    def take_seed(self) -> int | None:
+        """The seed by which the scripts of an entry draw, 32 bits of the entry's own; None when asked again."""
+        seed, self._seed = self._seed, None
+        return seed
 
     # A batch.
 
@@ -148,6 +155,7 @@ class Trial:
         executor.read_context.uses = self._earnest.uses
         tried = {each.item: each for each in batch.tried}
         self._undo = KeyspaceTrial(self._earnest.keyspace)
+        self._seed = seed & 0xFFFFFFFF
         try:
             executor.begin(entry.EntryHeader(time_ms, seed))
             for position in range(batch.tried[-1].item + 1):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.rdb import payload
+from redraft.shard import entry
 from support.processes import ReplyError
 from support.world import Client, World
 
@@ -79,3 +80,12 @@ def test_flushing_functions_is_logged_and_repeated_at_a_restart_without_harm(wor
     client.pipeline("SET key 1", "FUNCTION FLUSH")
     world.restart()
     assert world.connect()("GET key") == b"1"
+
+
+def test_scripts_draw_by_the_seed_of_their_entry_unless_they_give_their_own(world: World, client: Client) -> None:
+    draws = "return {math.random(1e9), math.random(1e9)}"
+    for _ in range(2):
+        drawn = client("EVAL", f"redis.call('INCR', 'n') {draws}", 0)
+        last = world.log.entries(world.log.last_index(), world.log.last_index() + 1, 1)[0]
+        assert drawn[0] != drawn[1]
+        assert client("EVAL", f"math.randomseed({entry.header(last.data).seed % 2**32}) {draws}", 0) == drawn
