@@ -152,8 +152,8 @@ class Scripts:
         return self._interpreter.memory_bytes()
 
     def _new_interpreter(self) -> Interpreter:
-        """A new interpreter. Scripts that may write draw by their entry's seed; others by one of this node's, since
-        random numbers are used as names."""
+        """A new interpreter. All scripts draw from one sequence, which each entry's seed begins anew. Before the
+        first entry a seed of this node's counts, since random numbers are used as names."""
         node = self._node
         return Interpreter(
             memory_limit=node.settings.lua_memory_limit, seed=node.clock.monotonic_ns(), take_seed=self._take_seed
