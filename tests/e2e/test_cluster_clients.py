@@ -44,9 +44,16 @@ def smart_client(cluster: RealCluster, node: int, *, read_from_replicas: bool = 
     )
 
 
+def knows_all(client: Redis) -> bool:
+    """Whether a node has heard the replicas: others are not named to clients."""
+    return all(len(shard) == 5 for shard in client.execute_command("CLUSTER", "SLOTS"))  # two numbers, three nodes
+
+
 def test_redis_py_finds_the_leader_by_any_node_and_the_next_one_when_it_dies(cluster: RealCluster) -> None:
     leader = cluster.leader()
-    client = smart_client(cluster, cluster.others(leader)[0])
+    follower = cluster.others(leader)[0]
+    eventually(lambda: knows_all(cluster.client(follower)))
+    client = smart_client(cluster, follower)
     assert client.set("k", "v")
     assert client.get_primaries()[0].port == cluster.ports[leader]
     assert sorted(node.port for node in client.get_replicas()) == sorted(
@@ -68,11 +75,6 @@ def test_redis_py_finds_the_leader_by_any_node_and_the_next_one_when_it_dies(clu
     assert int(client.get("n") or 0) >= acknowledged
     assert client.get("k") == b"v"
     assert client.get_primaries()[0].port == cluster.ports[cluster.leader()]
-
-
-def knows_all(client: Redis) -> bool:
-    """Whether a node has heard the replicas: others are not named to clients."""
-    return all(len(shard) == 5 for shard in client.execute_command("CLUSTER", "SLOTS"))  # two numbers, three nodes
 
 
 def test_redis_py_reads_from_replicas_and_keeps_hash_tags_together(cluster: RealCluster) -> None:
