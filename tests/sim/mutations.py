@@ -256,7 +256,7 @@ MUTATIONS = (
     Mutation("stopped-by-a-database", "a replica stops when the log names a database that it has not", (
         ("node/families/connection.py", "context.node.databases()", "context.node.settings.databases"),
         ("shard/executor.py", "return self._refuse(command, argvs)", 'raise StorageError("no such database")'),
-    )),
+    ), only="databases"),
     Mutation("log-words-of-clients", "clients may send the log's own words", (
         ("commands/table.py", "                or (sub.internal and not internal)\n", ""),
     )),

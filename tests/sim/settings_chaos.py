@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from sim.any_commands import DATABASES
 from sim.asking import Asking
+from sim.switches import is_had
 
 if TYPE_CHECKING:
     from sim.cluster import Cluster
@@ -73,7 +74,7 @@ class SettingsChaos:
         # Without pre-vote one that cannot win, and has the shortest timeout, would come first for ever.
         self.times_differ = random.random() < 0.4 and self._cluster.raft_options.get("pre_vote", True)
         # (Each shard goes by its own leader's setting: where there are several, all nodes must have the same.)
-        self.databases_differ = random.random() < 0.4 and self._cluster.stays_whole
+        self.databases_differ = is_had("databases", is_drawn=random.random() < 0.4) and self._cluster.stays_whole
         self.syncs_differ = self._beyond_disks or random.random() < 0.25
         if self.syncs_differ and "bad_disk" in self.kinds:
             # What the disk did not take would be lost, whether anybody would know it or not.

@@ -165,7 +165,14 @@ class Stream:
             return [self._plain(*argv) for argv in commands]
         if drawn < 0.68:
             return [self._plain(*any_wait(random))]
+        if drawn < 0.72 and not self._in_multi and (last := self._last_database()) >= DATABASES:
+            commands = [(b"SELECT", b"%d" % last), (b"SET", b"far", b"v"), (b"SELECT", b"0")]
+            return [self._plain(*argv) for argv in commands]
         return [self._plain(*any_command(random))]
+
+    def _last_database(self) -> int:
+        """The last database by the settings of this client's node. The leader may have fewer."""
+        return int(self._machine.settings.get("databases", DATABASES)) - 1
 
     def _plain(self, *argv: bytes) -> Sent:
         name = argv[0].upper()
