@@ -6,7 +6,8 @@ many elements as a header announces. So:
 
 * a small chunk that holds one command is cut at line ends; if packing the pieces gives the same bytes, that was it;
 * a chunk goes to hiredis only when nothing is pending, it begins with `*`, it is too short to hold an argument over the
-  limit, and no header in it announces 100,000 elements or more (`_HUGE_HEADER`, a search at C speed);
+  limit, and no header in it announces 100,000 elements or more (`_HUGE_HEADER`, a search at C speed); before AUTH,
+  only if it is harmless besides (`_is_harmless`);
 * what hiredis returns is believed if no argument has a carriage return, a `$` or a `*` in it (so that wherever
   `\\r\\n$` and `\\r\\n*` stand, a header begins), and the chunk holds one `\\r\\n$` for each argument and one
   `\\r\\n*` for each command after the first: then all were arrays of bulk strings. Where a command is left unfinished,
@@ -29,9 +30,10 @@ from typing import cast
 
 import hiredis
 
-from redraft.resp.strict import ProtocolError, StrictParser
+from redraft.resp.strict import UNAUTHENTICATED_BULK_MAX, ProtocolError, StrictParser
 
 _HUGE_HEADER = re.compile(rb"\*[0-9]{6}")
+_LONG_HEADER = re.compile(rb"\*[0-9]{2}")
 _HUGE_REPLY_HEADER = re.compile(rb"[~>%][0-9]{6}")
 """RESP3's sets, pushes and maps. This search is slow, so three fast ones (memchr) ask first whether there is any."""
 SINGLE_BYTES = 1024
@@ -49,6 +51,15 @@ def _pack_large(command: tuple[bytes, ...]) -> bytes:
     """As `_pack`, which copies each argument three times."""
     pieces = [piece for each in command for piece in (b"$%d\r\n" % len(each), each, b"\r\n")]
     return b"".join([b"*%d\r\n" % len(command), *pieces])
+
+
+def _is_harmless(data: bytes) -> bool:
+    """Whether a chunk means the same before AUTH as after it, and has hiredis reserve room for nine elements at most:
+    nothing in it can exceed the limits of a client that is not in, or let it in."""
+    if len(data) > UNAUTHENTICATED_BULK_MAX or _LONG_HEADER.search(data):
+        return False
+    upper = data.upper()
+    return not any(word in upper for word in (*LETS_IN, b"~", b">", b"%", b"|"))
 
 
 class Limits:
@@ -145,7 +156,7 @@ class RequestParser:
         self.waiting = False
         if self.error is not None:
             return []
-        commands = self._feed_chunk(data) if self._clear or not self._authenticated else self._go_on(data)
+        commands = self._feed_chunk(data) if self._clear or self._strict.idle() else self._go_on(data)
         self._look()
         return commands
 
@@ -153,13 +164,16 @@ class RequestParser:
         """Go on with the command that is under way, and then with what stands behind it."""
         self._strict.feed(data)
         try:
-            command = self._strict.next(authenticated=True)
+            command = self._strict.next(self._authenticated)
         except ProtocolError as error:
             self.error = error
             return []
         if command is None:
             self._check_pending()
             return []
+        if not self._authenticated and command[0].upper() in LETS_IN:
+            self.waiting = True
+            return [command]
         rest = self._strict.take_rest()
         commands = self._feed_chunk(rest) if rest else []
         if self.packed is not None or not rest:
@@ -168,11 +182,11 @@ class RequestParser:
         return [command, *commands]
 
     def _feed_chunk(self, data: bytes) -> list[list[bytes]]:
-        """What `data` completes where no command is under way, or the client is not in."""
+        """What `data` completes where no command is under way."""
         strict = self._strict
         if (
             data[:1] == b"*"
-            and self._authenticated
+            and (self._authenticated or _is_harmless(data))
             and len(data) <= strict.max_bulk_bytes
             and _HUGE_HEADER.search(data) is None
             and not ((b"~" in data or b">" in data or b"%" in data) and _HUGE_REPLY_HEADER.search(data))

@@ -5,6 +5,8 @@ Hypothesis prints the blob of a failing example; `@reproduce_failure` with it ru
 
 from __future__ import annotations
 
+from itertools import takewhile
+
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -123,3 +125,26 @@ def test_valid_pipelines(data: bytes, cuts: list[int], authenticated: bool) -> N
 @given(mutated_pipelines(), cuts, st.booleans())
 def test_pipelines_with_a_few_bytes_changed(data: bytes, cuts: list[int], authenticated: bool) -> None:
     assert_agreement(data, cuts, authenticated)
+
+
+@FUZZ
+@given(st.lists(st.sampled_from([[b"GET", b"a"], [b"auth", b"p"], [b"HELLO"], [b"a"] * 11]), max_size=8), cuts)
+def test_the_limits_before_auth_hold_up_to_the_command_that_lets_in(sent: list[list[bytes]], cuts: list[int]) -> None:
+    data = b"".join(map(packed, sent))
+    parser = RequestParser(Limits(MAX_BULK_BYTES, authenticated=False))
+    found: list[list[bytes]] = []
+    ends = sorted({min(cut, len(data)) for cut in cuts} | {len(data)})
+    for start, end in zip([0, *ends], ends, strict=False):
+        found += parser.feed(data[start:end])
+        while parser.waiting:
+            parser.authenticated = found[-1][0] == b"auth"
+            found += parser.feed(b"")
+    before_auth = takewhile(lambda command: command[0] != b"auth", sent)
+    assert found == sent[: next((place for place, each in enumerate(before_auth) if len(each) > 10), len(sent))]
+
+
+def test_a_harmless_pipeline_before_auth_is_taken_as_a_whole() -> None:
+    parser = RequestParser(Limits(authenticated=False))
+    data = packed([b"GET", b"a"]) * 3
+    assert parser.feed(data) == [[b"GET", b"a"]] * 3
+    assert parser.packed == data
