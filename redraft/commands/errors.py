@@ -65,7 +65,12 @@ def invalid_expire(command_name: bytes) -> CommandError:
 
 def wrong_arity(command_name: str) -> CommandError:
     """Too few or too many arguments for the command, given by its full lower-case name (`client|kill`)."""
-    return CommandError(f"ERR wrong number of arguments for '{command_name}' command")
+    return CommandError(wrong_arity_text(command_name))
+
+
+def wrong_arity_text(command_name: str) -> str:
+    """The text of `wrong_arity`."""
+    return f"ERR wrong number of arguments for '{command_name}' command"
 
 
 def newer_command(name: str, level: int, cluster_level: int) -> CommandError:
@@ -90,16 +95,21 @@ def exec_aborted_by(error: CommandError) -> CommandError:
 
 
 def unknown_command(argv: list[bytes]) -> CommandError:
-    """A command that is not in the table; the text shows the beginning of its arguments (server.c, processCommand), or
-    says why one of Redis's is missing."""
+    """A command that is not in the table."""
+    return CommandError(unknown_command_text(argv))
+
+
+def unknown_command_text(argv: list[bytes]) -> str:
+    """The text of `unknown_command`. It shows the beginning of the arguments (server.c, processCommand), or says why
+    one of Redis's commands is missing."""
     if (reason := absent.maybe_reason(argv[0].lower().decode("latin-1"))) is not None:
-        return CommandError(f"ERR unknown command '{printable(argv[0], 128)}': {reason}")
+        return f"ERR unknown command '{printable(argv[0], 128)}': {reason}"
     shown = ""
     for arg in argv[1:]:
         if len(shown) >= 128:
             break
         shown += f"'{printable(arg, 128 - len(shown))}' "
-    return CommandError(f"ERR unknown command '{printable(argv[0], 128)}', with args beginning with: {shown}")
+    return f"ERR unknown command '{printable(argv[0], 128)}', with args beginning with: {shown}"
 
 
 def unknown_subcommand(argv: list[bytes]) -> CommandError:
@@ -120,4 +130,4 @@ def wrong_subcommand(argv: list[bytes]) -> CommandError:
 def printable(data: bytes, limit: int | None = None) -> str:
     """A client's word as an error text shows it: what stands before a zero byte, perhaps up to a limit of bytes."""
     # Latin-1 carries every byte through to the encoder, which maps it back.
-    return data[:limit].split(b"\0", 1)[0].decode("latin-1")
+    return data[:limit].decode("latin-1").partition("\0")[0]

@@ -10,7 +10,7 @@ from redraft.commands.command import Command, Handler, KeyFinder, NoChange, Repl
 from redraft.commands.events import EventRule
 from redraft.commands.joined import Joined
 from redraft.commands.syntax import usage
-from redraft.errors import UserError
+from redraft.errors import CommandError, UserError
 from redraft.levels import FIRST, NEWEST
 from redraft.resp.reply import Status
 
@@ -134,9 +134,18 @@ class CommandTable:
                 raise errors.wrong_subcommand(argv) if command.name == "debug" else errors.unknown_subcommand(argv)
             command = sub
         if not command.accepts(len(argv)):
-            command.rejected_calls += 1
-            raise errors.wrong_arity(command.name)
+            raise CommandError(self.reject(command))
         return command
+
+    @staticmethod
+    def reject(command: Command) -> str:
+        """Count a call with the wrong number of arguments. Returns the text of its error."""
+        command.rejected_calls += 1
+        return errors.wrong_arity_text(command.name)
+
+    def has_name(self, name: bytes) -> bool:
+        """Whether a command of any level was declared by this lower-case name, or renamed to it."""
+        return name.decode("latin-1") in self._commands or name in self._renamed
 
     def lookup_run(self, commands: list[list[bytes]]) -> Command | None:
         """The command that all of them call, in the same letters and with as many arguments as it takes; else None, and
@@ -150,17 +159,6 @@ class CommandTable:
         if [argv[0] for argv in commands].count(first[0]) != len(commands):
             return None
         return command if command.accepts(min(lengths)) and command.accepts(max(lengths)) else None
-
-    def are_alike(self, commands: list[list[bytes]]) -> bool:
-        """Whether `lookup` gives all of them the same command, or the same error. Where commands are renamed the answer
-        is no, since `lookup` may have changed some of their names."""
-        first = commands[0]
-        if self._hidden:
-            return False
-        command = self.by_name.get(first[0])
-        if command is None or command.subcommands:
-            return commands.count(first) == len(commands)  # an error may repeat the arguments
-        return len({(argv[0], len(argv)) for argv in commands}) == 1
 
     def _find_call(self, call: tuple[bytes, int]) -> Command | None:
         """The command of a name that takes so many arguments, if it is no container; remembered for the next time."""

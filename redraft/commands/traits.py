@@ -45,6 +45,7 @@ SAVES_FIRST = "saves_first"
 TELLS_TIME = "tells_time"
 BLOCKS_BY_OPTION = "blocks_by_option"
 TO_SHARD_CHANNEL = "to_shard_channel"
+ONLY_ANSWERS = "only_answers"
 
 TRAITS = {
     NEEDS_KEYS: "A write that changes nothing where none of its keys is there: then it is executed as a read, and costs"
@@ -94,5 +95,6 @@ TRAITS = {
     TELLS_TIME: "It answers with the time, which stands still while a script runs.",
     BLOCKS_BY_OPTION: "It blocks only with the option BLOCK, which scripts may not use.",
     TO_SHARD_CHANNEL: "It publishes to a shard channel, which no pattern matches.",
+    ONLY_ANSWERS: "A session command that changes nothing and needs no data: what let one call run lets the next.",
 }
 """Every trait, and what it means."""

@@ -49,7 +49,8 @@ class Admission:
         queued = [each for each, _ in session.multi or ()] if EXECUTES_QUEUE in command.traits else []
         if session.multi is not None and NOT_QUEUED not in command.traits and host.room.is_memory_full():
             raise CommandError(errors.OUT_OF_MEMORY)  # the queue takes memory, whatever is in it
-        self.admit_queue([command, *queued])
+        if command.denies_oom or queued:
+            self.admit_queue([command, *queued])
         if session.only_listens and WHILE_SUBSCRIBED not in command.traits:
             raise CommandError(errors.ONLY_LISTENS.format(name=command.name))
         if host.loading and "loading" not in flags:

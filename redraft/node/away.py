@@ -16,6 +16,7 @@ from redraft.node.bundles import MOST_SHARE_BYTES
 from redraft.node.forwarded import ForwardedRequest
 from redraft.node.forwarding import may_wait
 from redraft.node.resolver import Where
+from redraft.node.router import Router, skip
 from redraft.node.session import ReplyMode, Session
 from redraft.node.turns import LOOK_NS, walk_ns
 
@@ -27,7 +28,6 @@ if TYPE_CHECKING:
     from redraft.node.reads import Reads
     from redraft.node.redirect import Redirect
     from redraft.node.resolver import Resolver
-    from redraft.node.router import Router
     from redraft.node.seen_scripts import SeenScripts
     from redraft.node.turns import Turns
     from redraft.node.watches import Watches
@@ -79,15 +79,13 @@ class Away:
             return
         turns = node.turns
         where, gathered = Where.HERE, ForwardedRequest(session, [])
-        for position, argv in enumerate(commands):
+        for position, argv in (rest := enumerate(commands)):
             if position and turns.is_over():
                 self._send(where, gathered)
                 session.backlog.extend(commands[position:])
                 turns.rest(session)
                 return
             found = node.resolver.resolve(session, argv, None)
-            if not position and found.error is not None and node.router.refuse_run(session, found, commands):
-                return
             command = found.command
             waits = command is not None and found.where in _MAY_WAIT and may_wait(command, argv)
             if gathered.commands and (waits or found.where not in JOINS[where]):
@@ -102,6 +100,8 @@ class Away:
                 if not node.router.act(session, found, argv, None):
                     session.backlog.extend(commands[position:])
                     return
+                if position + 1 < len(commands) and not session.is_blocked():
+                    skip(rest, node.router.answer_run(session, found, commands, position + 1))
             else:
                 if not gathered.commands or found.where is Where.LEADER:
                     where = found.where

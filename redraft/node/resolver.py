@@ -120,6 +120,9 @@ class Resolved(NamedTuple):
 IGNORED = Resolved(Where.IGNORED)
 LATER = Resolved(Where.LATER)
 
+HTTP = (b"post", b"host:")
+"""Words with which requests of HTTP begin."""
+
 
 class Resolver:
     """Finds out where commands are executed that come to one node."""
@@ -152,6 +155,47 @@ class Resolver:
         if permission is not None or node.loading:
             return Resolved(Where.HERE, command)
         return self._without_permission(session, command, argv)
+
+    def refusals(self, session: Session, commands: list[list[bytes]], start: int, most: int) -> list[str]:
+        """The errors of the commands from `start` on, which follow a refusal, as long as `resolve` would refuse them
+        too; at most `most`.
+
+        A refusal changes nothing for the next command, so `admission` is asked once about each. The run ends before
+        what needs more than an answer (EXEC, HTTP), and before sub-commands and names that were changed.
+        """
+        if session.close_after_reply or session.closed or session.is_surplus:
+            return []
+        table = self._node.table
+        texts: list[str] = []
+        not_admitted: dict[Command, str] = {}
+        unknown: list[bytes] = []  # the last command, if nobody knows it: a flood repeats it
+        for position in range(start, min(start + most, len(commands))):
+            argv = commands[position]
+            if argv == unknown:
+                texts.append(texts[-1])
+                continue
+            name = argv[0].lower()
+            command = table.by_name.get(name)
+            unknown = argv if command is None else []
+            if command is None:
+                if name in HTTP or table.has_name(name):
+                    break
+                texts.append(errors.unknown_command_text(argv))
+            elif command.subcommands or EXECUTES_QUEUE in command.traits:
+                break
+            elif not command.accepts(len(argv)):
+                session.last_command = command
+                texts.append(table.reject(command))
+            else:
+                if command not in not_admitted:
+                    try:
+                        self._node.admission.admit(session, command, argv)
+                        break
+                    except CommandError as error:
+                        not_admitted[command] = error.text
+                session.last_command = command
+                texts.append(not_admitted[command])
+        return texts
 
     def _without_permission(self, session: Session, command: Command, argv: list[bytes]) -> Resolved:
         """As `resolve`, at a node that may not serve data: it does not lead, or is not sure that it does."""

@@ -16,19 +16,20 @@ The two roads must answer alike, so they stand in one file, which is longer than
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Protocol
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
-from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED
+from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, ONLY_ANSWERS
 from redraft.errors import CommandError
 from redraft.node.permission import LEADER, Permission
-from redraft.node.resolver import Resolved, Where
+from redraft.node.resolver import HTTP, Resolved, Where
 from redraft.node.session import NO_REPLY, ReplyMode, Session
 from redraft.node.turns import walk_ns
-from redraft.resp.encoder import encode, encode_all
+from redraft.resp.encoder import encode, encode_all, encode_errors
 from redraft.resp.reply import QUEUED
 from redraft.shard.batch import Batch
 from redraft.shard.entry import pack
@@ -58,11 +59,13 @@ log = logging.getLogger("redraft.node")
 
 READ, WRITE = Kind.DATA_READ, Kind.DATA_WRITE  # to look a member up takes as long as a call
 
-HTTP = (b"post", b"host:")
-"""Words with which requests of HTTP begin."""
-
 READS_PER_LOOK = 64
 """How many replies are made between two looks at how much a client is owed."""
+
+
+def skip(rest: Iterator[object], count: int) -> None:
+    """Advance an iterator past so many items."""
+    next(islice(rest, count, count), None)
 
 
 class Context(Protocol):
@@ -176,13 +179,13 @@ class Router:
         room = node.room
         by_name = node.table.by_name
         position = 0
-        for argv in commands:
+        for argv in (rest := iter(commands)):
             if position and turns.is_over():
                 session.backlog.extend(commands[position:])
                 turns.rest(session)
                 return
             position += 1
-            if position % READS_PER_LOOK == 0:
+            if not position % READS_PER_LOOK:
                 self._close_if_owed_too_much(session)
             command = by_name.get(argv[0])
             if command is not None and session.plain and node.plain and not (command.subcommands or command.goes_alone):
@@ -206,14 +209,17 @@ class Router:
                             node.watches.on_batched(command, argv, session.database, batch)
                         continue
             found = node.resolver.resolve(session, argv, permission)
-            if position == 1 and found.error is not None and self.refuse_run(session, found, commands):
-                return
             if not self.act(session, found, argv, permission):
                 session.backlog.extend(commands[position - 1 :])
                 return
             if session.is_blocked():
                 session.backlog.extend(commands[position:])
                 return
+            if position < len(commands) and (count := self.answer_run(session, found, commands, position)):
+                position += count
+                if position == len(commands):
+                    return
+                skip(rest, count)
         if commands and command is not None and not command.subcommands:
             session.last_command = command
 
@@ -333,20 +339,33 @@ class Router:
 
     # The long road.
 
-    def refuse_run(self, session: Session, found: Resolved, commands: list[list[bytes]]) -> bool:
-        """Give all commands of a chunk the refusal that was found for the first, where they are alike and a refusal
-        changes nothing for the next one. Returns whether it did."""
-        where, _, error = found
-        if len(commands) == 1 or error is None or where is not Where.REFUSED or commands[0][0].lower() in HTTP:
-            return False
-        if session.multi is not None or session.reply_mode is not ReplyMode.ON or session.close_after_reply:
-            return False
-        if not self._node.table.are_alike(commands):
-            return False
-        self._node.statistics.errors.count(error.text, len(commands))
-        session.answer_encoded(encode(self.refused(session, commands[0], error), session.protocol) * len(commands))
-        self._close_if_owed_too_much(session)
-        return True
+    def answer_run(self, session: Session, found: Resolved, commands: list[list[bytes]], start: int) -> int:
+        """Answer the commands from `start` on that fare as the one before them, which was just answered as `found`
+        says: more refusals behind a refusal, more PINGs behind a PING. Returns how many it answered, which is no more
+        than may stand between two looks at the turn."""
+        node = self._node
+        _, command, error = found
+        if error is not None and session.reply_mode is ReplyMode.ON:
+            following = node.table.lookup_run([commands[start]]) if session.plain and node.plain else None
+            if following is not None and not following.denies_oom:
+                return 0  # a lone mistake should not pay for the search
+            texts = node.resolver.refusals(session, commands, start, READS_PER_LOOK)
+            if count := len(texts):
+                node.statistics.errors.count_all(texts)
+                session.answer_encoded(encode_errors(texts))
+        elif command is not None and ONLY_ANSWERS in command.traits and session.plain and node.plain:
+            count = 0
+            for position in range(start, min(start + READS_PER_LOOK, len(commands))):
+                argv = commands[position]
+                if node.table.by_name.get(argv[0]) is not command or not command.accepts(len(argv)):
+                    break
+                session.answer(self.session_reply(session, command, argv, None))
+                count += 1
+        else:
+            return 0
+        if start // READS_PER_LOOK != (start + count) // READS_PER_LOOK:
+            self._close_if_owed_too_much(session)
+        return count
 
     def act(self, session: Session, found: Resolved, argv: list[bytes], permission: Permission | None) -> bool:
         """Carry out the resolver's decision for a command that involves no other node; False if it must wait in the

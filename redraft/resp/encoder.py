@@ -54,7 +54,9 @@ def encode(value: Any, protocol: int) -> bytes:
     if value is None:
         return _NULL[protocol]
     if kind is CommandError:
-        return _encode_error(value)
+        return _encode_error(value.text)
+    if kind is Status:
+        return b"+%b\r\n" % value.text
     out: list[bytes] = []
     encode_into(out, value, protocol)
     return b"".join(out)
@@ -72,6 +74,14 @@ def encode_all(values: list[Any], protocol: int) -> bytes:
     if type(values[0]) is int and list(map(type, values)).count(int) == len(values):
         return b":%d\r\n" * len(values) % tuple(values)
     return b"".join([encode(value, protocol) for value in values])
+
+
+def encode_errors(texts: list[str]) -> bytes:
+    """Several error replies, given by their texts; at least one."""
+    whole = "".join(texts)
+    if "\r" in whole or "\n" in whole:
+        return b"".join([_encode_error(text) for text in texts])
+    return b"-%b\r\n" % "\r\n-".join(texts).encode("latin-1", "replace")
 
 
 def encode_each(values: list[Any], protocol: int) -> list[bytes]:
@@ -150,11 +160,11 @@ def _status(out: list[bytes], value: Status, protocol: int) -> None:
 
 
 def _error(out: list[bytes], value: CommandError, protocol: int) -> None:
-    out.append(_encode_error(value))
+    out.append(_encode_error(value.text))
 
 
-def _encode_error(error: CommandError) -> bytes:
-    return b"-%b\r\n" % error.text.replace("\r", " ").replace("\n", " ").encode("latin-1", "replace")
+def _encode_error(text: str) -> bytes:
+    return b"-%b\r\n" % text.replace("\r", " ").replace("\n", " ").encode("latin-1", "replace")
 
 
 def _nil_array(out: list[bytes], value: NilArray, protocol: int) -> None:

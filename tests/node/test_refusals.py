@@ -1,6 +1,8 @@
-"""Runs of commands that are refused alike: they are looked at once, and answered as they would be one by one."""
+"""Runs of refusals and of PINGs: they are looked at together, and answered as they would be one by one."""
 
 from __future__ import annotations
+
+from collections.abc import Callable
 
 import pytest
 
@@ -25,7 +27,28 @@ CASES = [
     (("CONFIG SET requirepass p", "RESET"), ["GET a", "GET b"]),
     (("CONFIG SET requirepass p", "RESET"), ["AUTH wrong", "AUTH p"]),
     ((), ["FETCH", "GET", "GET"]),
+    ((), ["FETCH", "fetch a", "NOSUCH", "HEY", "PING", "HEY", "HEY"]),
+    ((), ["NOSUCH", "OTHER a", "OTHER a", "gEt", "OTHER a", "MODULE LIST", "REPLICAOF a b", "gEt a", "SET a", "GET"]),
+    ((), ["NOSUCH", "OTHER", "Host: a", "OTHER"]),
+    ((), ["SET a v", "NOSUCH", "GET", "INCR a", "PING", "PING b", "GET a", "GET", "SET a"]),
+    ((), ["PING", "PING a", "PING a b", "ping", "ECHO a", "ECHO", "ECHO b", "ECHO c", "NOSUCH"]),
+    ((), ["NOSUCH", "GET", "MULTI", "PING", "PING", "GET", "NOSUCH", "EXEC a", "NOSUCH", "PING", "PING"]),
+    (("CLIENT REPLY SKIP",), ["PING a", "PING b", "PING c"]),
+    (("CLIENT REPLY OFF",), ["PING"] * 3),
+    (("SUBSCRIBE c",), ["PING", "PING", "ECHO a", "ECHO b", "PING"]),
+    (("CONFIG SET maxmemory 1",), ["SET a v", "INCR b", "GET a", "SET b v", "DEL b"]),
+    (("CONFIG SET requirepass p", "RESET"), ["GET a", "SET a v", "NOSUCH", "GET", "PING", "EXEC", "AUTH p", "GET a"]),
 ]
+
+
+def outcome(world: World, settle: Callable[[], None], chunks: list[list[str]]) -> object:
+    """What a client is answered for chunks of commands, and what the node counts of them."""
+    client = world.connect()
+    for chunk in chunks:
+        client.ask(*chunk)
+        settle()
+    calls = [(each.name, each.calls, each.rejected_calls, each.failed_calls) for each in world.node.table]
+    return client.raw, world.node.statistics.errors, [each for each in calls if any(each[1:])], client.session.killed
 
 
 @pytest.mark.parametrize(("before", "run"), CASES)
@@ -34,18 +57,34 @@ def test_a_run_is_answered_and_counted_as_its_commands_are(before: tuple[str, ..
     for chunks in ([run], [[line] for line in run]):
         world = World()
         if run[0] == "FETCH":
-            world.node.table.rename((("get", "fetch"),))
-        client = world.connect()
-        for chunk in (*([line] for line in before), *chunks, ["EXEC"]):
-            client.ask(*chunk)
-            world.settle()
-        outcomes.append(([*map(str, client.replies())], world.node.statistics.errors, client.session.killed))
+            world.node.table.rename((("get", "fetch"), ("ping", "hey")))
+        outcomes.append(outcome(world, world.settle, [*([line] for line in before), *chunks, ["EXEC"]]))
     assert outcomes[0] == outcomes[1]
 
 
+def test_runs_keep_their_places_among_what_a_follower_passes_on() -> None:
+    run = ["NOSUCH", "GET", "SET a v", "OTHER", "SET a", "GET a", "PING a", "PING b", "INCR b", "NOSUCH", "GET"]
+    outcomes = []
+    for chunks in ([run], [[line] for line in run]):
+        fleet = Fleet()
+        fleet.elect()
+        outcomes.append(outcome(fleet[2], fleet.settle, chunks))
+    assert outcomes[0] == outcomes[1]
+
+
+def test_line_ends_in_unknown_commands_do_not_end_their_errors() -> None:
+    client = World().connect()
+    client.send(b'x\ny "a\\r\\n+OK" "\\xff\\x00b"\nz\n')
+    client.world.settle()
+    assert client.raw.splitlines()[1:] == [
+        b"-ERR unknown command 'y', with args beginning with: 'a  +OK' '\xff' ",
+        b"-ERR unknown command 'z', with args beginning with: ",
+    ]
+
+
 @pytest.mark.parametrize("node", [1, 2], ids=["leader", "follower"])
-@pytest.mark.parametrize("line", ["NOSUCH a", "SET key{}"])
-def test_hundreds_of_like_refusals_take_one_turn(fleet: Fleet, node: int, line: str) -> None:
+@pytest.mark.parametrize("line", ["NOSUCH a", "SET key{}", "NOSUCH{0} key{0}"])
+def test_hundreds_of_refusals_take_one_turn(fleet: Fleet, node: int, line: str) -> None:
     world = fleet[node]
     client = world.connect()
     world.clock.look_ns = 20_000
@@ -53,3 +92,12 @@ def test_hundreds_of_like_refusals_take_one_turn(fleet: Fleet, node: int, line: 
     assert not client.session.backlog
     world.tick()
     assert len(client.replies()) == world.node.statistics.errors["ERR"] == 500
+
+
+def test_hundreds_of_different_commands_before_auth_take_one_turn() -> None:
+    world = World(requirepass="p")
+    client = world.connect()
+    world.clock.look_ns = 20_000
+    client.ask(*["GET a", "SET a v", "PING"] * 150)
+    world.tick()
+    assert len(client.replies()) == world.node.statistics.errors["NOAUTH"] == 450

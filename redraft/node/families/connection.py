@@ -25,8 +25,8 @@ _AUTH_WITHOUT_PASSWORD = (
 
 
 @command(
-    "PING", -1, "fast", group="connection", since="1.0.0", acl="connection", traits="while_subscribed",
-    summary="Answer PONG, or the message that was sent",
+    "PING", -1, "fast", group="connection", since="1.0.0", acl="connection",
+    summary="Answer PONG, or the message that was sent", traits="while_subscribed only_answers",
     tips=("request_policy:all_shards", "response_policy:all_succeeded"), syntax="[message]",
 )  # fmt: skip
 def ping(context: SessionContext, argv: list[bytes]) -> Any:
@@ -39,7 +39,7 @@ def ping(context: SessionContext, argv: list[bytes]) -> Any:
 
 @command(
     "ECHO", 2, "loading stale fast", group="connection", since="1.0.0", acl="connection", summary="Answer the message",
-    syntax="message",
+    syntax="message", traits="only_answers",
 )  # fmt: skip
 def echo(context: SessionContext, argv: list[bytes]) -> Any:
     return argv[1]
