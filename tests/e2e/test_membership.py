@@ -15,7 +15,7 @@ import redis
 from redraft import __version__
 from redraft.levels import NEWEST
 from support.command_line import redraft, told
-from support.processes import Server
+from support.processes import Server, free_port
 
 PATIENCE_SECONDS = 120
 
@@ -28,7 +28,8 @@ class Nodes:
         self.servers: list[Server] = []
 
     def start(self, name: str, *arguments: str) -> Server:
-        server = Server(self.directory / name, "--cluster-secret", "s", "--loglevel", "verbose", *arguments)
+        port = ("--port", str(free_port()))  # nobody else takes it while the node is dead
+        server = Server(self.directory / name, *port, "--cluster-secret", "s", "--loglevel", "verbose", *arguments)
         self.servers.append(server)
         return server.wait_ready()
 

@@ -80,7 +80,7 @@ def test_processes_with_a_password_are_ready_when_they_know_who_leads(start: Sta
 
 def test_a_port_that_others_share_is_not_shared_by_mistake(start: Start) -> None:
     """Clients would find now these keys and now those."""
-    port = free_port(3)
+    port = free_port(4)
     start("data", "--port", port, "--processes", 1, "--shared-port", port + 1).wait_ready()
     other = start("other", "--port", port + 1, "--processes", 1 + 1)
     assert other.process.wait(PATIENCE_SECONDS) == 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import fcntl
 import os
 import random
 import re
@@ -9,10 +10,12 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -161,7 +164,8 @@ class RedisServer:
 def free_port(count: int = 1) -> int:
     """A port that was free a moment ago, or the first of `count` in a row; for programs that cannot choose one
     themselves. It is none that the system gives to connections (32768 and up), nor is the one 10000 above, which
-    redis-server takes for its cluster bus, and none is given twice."""
+    redis-server takes for its cluster bus. None is given twice, nor to another process while this one lives: a port is
+    not bound before its node starts, nor while that node is dead."""
     while True:
         port = random.SystemRandom().randrange(12_000, 22_000 - count)
         ports = range(port, port + count)
@@ -169,6 +173,7 @@ def free_port(count: int = 1) -> int:
             continue
         with ExitStack() as stack:
             try:
+                fcntl.lockf(_claims(), fcntl.LOCK_EX | fcntl.LOCK_NB, count, port)
                 for each in ports:
                     stack.enter_context(socket.socket()).bind(("127.0.0.1", each))
             except OSError:
@@ -178,6 +183,12 @@ def free_port(count: int = 1) -> int:
 
 
 _given_ports: set[int] = set()
+
+
+@cache
+def _claims() -> int:
+    """The descriptor of an empty file that all processes of this user share: who locks its byte N has the port N."""
+    return os.open(Path(tempfile.gettempdir()) / f"redraft-ports-{os.getuid()}", os.O_WRONLY | os.O_CREAT, 0o600)
 
 
 class Connection:

@@ -1,0 +1,20 @@
+"""The processes that run the tests side by side do not take each other's ports."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+from support.processes import free_port
+
+
+def test_a_port_that_is_not_bound_yet_is_given_to_no_other_process() -> None:
+    port = free_port()
+    draws = (
+        "import random; from support.processes import free_port\n"
+        f"first = [{port}]\n"
+        "random.SystemRandom.randrange = lambda _, *ends: first.pop() if first else random.randrange(*ends)\n"
+        "print(free_port())"
+    )
+    assert int(subprocess.check_output([sys.executable, "-c", draws], cwd=Path(__file__).parent)) != port
