@@ -113,7 +113,7 @@ def test_what_the_log_let_go_of_is_a_gap_that_is_told(tmp_path: Path) -> None:
     client.config_set("archive-log", str(place))
     wait_archived(client)
     assert storage(client)["archive_log_gaps"] == 1
-    assert "between there and the next backup no moment can be restored" in server.output
+    server.wait_printed("between there and the next backup no moment can be restored")
     last_ms = now_ms(client)
     server.stop()
     status, text = redraft("restore", "--from", place, "--dir", tmp_path / "lost", "--at", moment(lost_ms))
@@ -153,7 +153,7 @@ def test_what_a_power_cut_took_is_not_joined_with_what_came_after(tmp_path: Path
     client = server.client()
     wait_archived(client)
     assert storage(client)["archive_log_gaps"] == 1
-    assert "have lost the last entries of shard 1 that were archived" in server.output
+    server.wait_printed("have lost the last entries of shard 1 that were archived")
     client.incr("b")
     wait_archived(client)
     last_ms = now_ms(client)
@@ -175,7 +175,7 @@ def test_a_place_that_takes_nothing_is_told_of_and_tried_again(tmp_path: Path) -
     assert client.set("a", "1")
     status, text = redraft("health", "-a", node)
     assert (status, "cannot archive the log" in text) == (1, True)
-    assert str(place) in server.output
+    server.wait_printed(str(place))
     place.unlink()
     wait_archived(client)
     assert redraft("health", "-a", node)[0] == 0

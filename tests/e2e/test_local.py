@@ -19,6 +19,7 @@ import pytest
 import redis
 
 from support.processes import run_redraft
+from support.real_cluster import eventually, insist
 
 PATIENCE_SECONDS = 120
 OWN_PID = re.compile(r"^(n\d+) +\| .*, pid (\d+); try:")
@@ -60,6 +61,12 @@ class Local:
         while text not in self.output:
             assert time.monotonic() < deadline, self.output
             time.sleep(0.02)
+        return self
+
+    def wait_ready(self, nodes: int) -> Local:
+        """Wait until the cluster is ready, and each of so many nodes has told its process: that line may come later."""
+        self.wait_printed("ready; try:")
+        eventually(lambda: len(self.pids) == nodes)
         return self
 
     def signal(self, number: signal.Signals) -> int:
@@ -109,8 +116,7 @@ def client(port: int) -> redis.Redis:
 def test_the_same_directory_is_the_same_cluster_again_and_a_node_that_dies_stays_dead(
     local: Callable[..., Local], tmp_path: Path
 ) -> None:
-    first = local("--port", 0).wait_printed("ready; try:")
-    assert len(first.pids) == 3
+    first = local("--port", 0).wait_ready(3)
     where = ports(tmp_path)
     assert client(where[2]).set("k", "v")
     assert first.signal(signal.SIGTERM) == 0, first.output
@@ -118,13 +124,13 @@ def test_the_same_directory_is_the_same_cluster_again_and_a_node_that_dies_stays
     assert ended == ["n3", "n2", "n1"], "one after the other"
     assert not any(map(runs, first.pids.values()))
 
-    second = local("--", "--appendfsync", "everysec").wait_printed("ready; try:")
+    second = local("--", "--appendfsync", "everysec").wait_ready(3)
     assert ports(tmp_path) == where
     assert client(where[0]).get("k") == b"v"
     assert client(where[1]).config_get("appendfsync") == {"appendfsync": "everysec"}
     os.kill(second.pids["n2"], signal.SIGKILL)
     second.wait_printed("n2 | was killed by SIGKILL; it is not started again")
-    assert client(where[0]).set("k", "w"), "the others go on"
+    assert insist(client(where[0]), "SET", "k", "w"), "the others go on"
     with pytest.raises(redis.ConnectionError):
         client(where[1]).ping()
     assert second.signal(signal.SIGINT) == 1
@@ -132,13 +138,13 @@ def test_the_same_directory_is_the_same_cluster_again_and_a_node_that_dies_stays
 
 
 def test_when_all_nodes_have_died_it_ends(local: Callable[..., Local]) -> None:
-    cluster = local("--port", 0, "--nodes", 1).wait_printed("ready; try:")
+    cluster = local("--port", 0, "--nodes", 1).wait_ready(1)
     os.kill(cluster.pids["n1"], signal.SIGKILL)
     assert cluster.wait() == 1
 
 
 def test_a_second_signal_kills(local: Callable[..., Local]) -> None:
-    cluster = local("--port", 0, "--nodes", 2).wait_printed("ready; try:")
+    cluster = local("--port", 0, "--nodes", 2).wait_ready(2)
     os.kill(cluster.pids["n2"], signal.SIGSTOP)
     cluster.process.send_signal(signal.SIGINT)
     cluster.wait_printed("SIGINT received, stopping all nodes; once more kills them")
@@ -148,7 +154,7 @@ def test_a_second_signal_kills(local: Callable[..., Local]) -> None:
 
 def test_nodes_whose_ports_are_taken_are_not_started(local: Callable[..., Local], tmp_path: Path) -> None:
     """They may be nodes of an earlier time, which would answer in their place."""
-    running = local("--port", 0, "--nodes", 2).wait_printed("ready; try:")
+    running = local("--port", 0, "--nodes", 2).wait_ready(2)
     plan = tmp_path / "cluster" / "local.json"
     before = plan.read_text()
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -193,7 +199,7 @@ def test_mistakes_are_told_in_a_sentence(local: Callable[..., Local], tmp_path: 
 
 
 def test_the_secret_is_nobody_elses(local: Callable[..., Local], tmp_path: Path) -> None:
-    cluster = local("--port", 0, "--nodes", 1).wait_printed("ready; try:")
+    cluster = local("--port", 0, "--nodes", 1).wait_ready(1)
     path = tmp_path / "cluster" / "local.json"
     secret = json.loads(path.read_text())["secret"]
     assert len(secret) == 40
@@ -208,7 +214,7 @@ def test_what_lies_in_the_current_directory_is_not_executed(local: Callable[...,
     here.mkdir()
     for name in ("socket", "json", "mmap", "trio", "msgspec", "redraft", "sitecustomize"):
         (here / f"{name}.py").write_text(f"open({str(here / 'executed')!r}, 'a').write({name + ' '!r})")
-    cluster = local("--port", 0, "--nodes", 2, cwd=here).wait_printed("ready; try:")
+    cluster = local("--port", 0, "--nodes", 2, cwd=here).wait_ready(2)
     node = cluster.pids["n1"]
     deadline = time.monotonic() + PATIENCE_SECONDS
     while not Path(f"/proc/{node}/task/{node}/children").read_text().split():

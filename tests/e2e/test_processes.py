@@ -83,7 +83,7 @@ def test_a_port_that_others_share_is_not_shared_by_mistake(start: Start) -> None
     port = free_port(4)
     start("data", "--port", port, "--processes", 1, "--shared-port", port + 1).wait_ready()
     other = start("other", "--port", port + 1, "--processes", 1 + 1)
-    assert other.process.wait(PATIENCE_SECONDS) == 1
+    assert other.wait() == 1
     assert other.output == f"redraft: cannot listen on 127.0.0.1 port {port + 1}: Address already in use"
 
 

@@ -147,7 +147,7 @@ def test_a_copy_from_when_a_node_was_alone_does_not_run_beside_its_cluster(machi
     shutil.rmtree(first)
     shutil.copytree(machines.directory / "copy", first)
     old = machines.start("n1", *where)
-    assert old.process.wait(PATIENCE_SECONDS) == 1
+    assert old.wait() == 1
     again = Server(first, "--cluster-secret", "s", *where)
     assert again.wait() == 1
     for said in (old.output, again.output):

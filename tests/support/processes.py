@@ -67,14 +67,12 @@ class Server:
     def _read(self) -> None:
         assert self.process.stdout is not None
         for line in self.process.stdout:
-            self.lines.append(line.rstrip("\n"))
-            match = READY.search(line)
-            if match:
-                self.port = int(match.group(1))
-                self._ready.set()
-            match = READY_TLS.search(line)
-            if match:
-                self.tls_port = int(match.group(1))
+            if plain := READY.search(line):
+                self.port = int(plain[1])
+            if tls := READY_TLS.search(line):
+                self.tls_port = int(tls[1])
+            self.lines.append(line.rstrip("\n"))  # who has waited for the line finds its port
+            if plain or tls:
                 self._ready.set()
         self._ready.set()
 
@@ -104,8 +102,10 @@ class Server:
         return int(match[1])
 
     def client(self, **options: object) -> redis.Redis:
-        """A redis-py client, of the TLS port with `ssl=True`."""
+        """A redis-py client, of the TLS port with `ssl=True`. By itself it would wait five seconds for an answer, and
+        then send its command once more."""
         port = self.tls_port if options.get("ssl") else self.port
+        options.setdefault("socket_timeout", START_SECONDS)
         return redis.Redis(port=port, **options)  # type: ignore[arg-type]
 
     def kill(self) -> None:
