@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from runpy import run_path
@@ -9,11 +10,10 @@ from runpy import run_path
 import pytest
 import redis
 
-from redraft.levels import NEWEST
 from redraft.node.peer_greeting import VERSION
 from redraft.shard.entry import pack
 from support.processes import Connection, ReplyError, Server, free_port
-from support.real_cluster import RealCluster, digest, eventually, insist
+from support.real_cluster import PATIENCE_SECONDS, RealCluster, digest, eventually, insist, tells_of_lost_leader
 
 
 @pytest.fixture(scope="module")
@@ -48,14 +48,15 @@ def test_a_killed_leader_loses_nothing_that_was_acknowledged(cluster: RealCluste
         for _ in range(50):
             acknowledged += bool(client.incr("n"))
         cluster.servers[leader].kill()
+        deadline = time.monotonic() + PATIENCE_SECONDS
         while True:
             try:
                 acknowledged += bool(client.incr("n"))
                 break
             except redis.ResponseError as error:
-                if not str(error).startswith("UNKNOWN "):
+                if not tells_of_lost_leader(error) or time.monotonic() > deadline:
                     raise
-                unknown += 1
+                unknown += str(error).startswith("UNKNOWN ")
         cluster.start(leader)
     count = int(cluster.client(1).get("n") or 0)  # type: ignore[arg-type]
     assert acknowledged <= count <= acknowledged + unknown
@@ -66,7 +67,6 @@ def test_a_write_with_a_name_is_done_once_as_the_readme_says(cluster: RealCluste
     (tmp_path / "once.py").write_text("import" + readme.partition("```python\nimport")[2].partition("```")[0])
     once = run_path(str(tmp_path / "once.py"))["once"]
     leader = cluster.leader()
-    eventually(lambda: cluster.raft(leader)["cluster_feature_level"] == NEWEST)
     client = cluster.client(cluster.others(leader)[0])
     for number in range(1, 51):
         assert once(client, "INCRBY", "account", 1) == number
@@ -76,8 +76,7 @@ def test_a_write_with_a_name_is_done_once_as_the_readme_says(cluster: RealCluste
 
 
 def test_a_script_at_the_leader_is_killed_from_any_node(cluster: RealCluster) -> None:
-    eventually(lambda: cluster.raft(1)["cluster_feature_level"] == NEWEST)
-    leader = cluster.leader()  # another one may have led before all had met
+    leader = cluster.leader()
     follower = cluster.others(leader)[0]
     cluster.client(leader).config_set("busy-reply-threshold", 100)
     caller, other = (Connection(cluster.ports[follower]) for _ in range(2))
@@ -162,6 +161,8 @@ def test_a_follower_that_lacks_what_is_gone_from_the_log_gets_a_snapshot(tmp_pat
         for number in range(200):
             insist(client, "SET", f"key:{number % 100}", number)
         client.rpush("list", *range(1000))
+        for node in cluster.others(away):
+            cluster.ask(node, "SAVE")  # the log is cut when a flush has ended
         server = cluster.start(away, *few)
         for number in range(100):
             insist(client, "SET", f"later:{number}", number)

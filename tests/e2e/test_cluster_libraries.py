@@ -52,22 +52,20 @@ def cluster(running: RealCluster) -> RealCluster:
         server = running.servers.get(node)
         if server is None or server.process.poll() is not None:
             running.start(node, "--redirect", "moved", "--initial-shards", str(SHARDS))
-    eventually(lambda: len({frozenset(leaders(running, node)) for node in running.ports}) == 1)
-    eventually(lambda: len({*leaders(running, 1)} - {0}) > 1)
+    eventually(lambda: running.is_settled() and len({*running.leaders(1)} - {0}) > 1)
     for node in running.ports:
         insist(running.client(node), "FLUSHALL")
     return running
 
 
-def leaders(cluster: RealCluster, node: int) -> list[int]:
-    """Who leads each shard, as a node knows it; 0 where it knows nobody."""
-    shards = cluster.client(node).execute_command("REDRAFT", "SHARDS")  # type: ignore[no-untyped-call]
-    return [each[b"leader-id"] or 0 for each in shards]
+def wait_spread(cluster: RealCluster) -> None:
+    """Wait until each node leads, and all know it: from then on no shard is handed over."""
+    eventually(lambda: {*cluster.leaders(1)} == {*cluster.ports} and cluster.is_settled())
 
 
 def kill_a_leader(cluster: RealCluster) -> None:
     """Another one than the first node, which is the only one that some clients know."""
-    cluster.servers[max(leaders(cluster, 1))].kill()
+    cluster.servers[max(cluster.leaders(1))].kill()
 
 
 def check(acknowledged: dict[str, int], found: list[bytes | None], errors: list[str]) -> None:
@@ -78,16 +76,12 @@ def check(acknowledged: dict[str, int], found: list[bytes | None], errors: list[
 
 
 def test_redis_py(cluster: RealCluster) -> None:
+    wait_spread(cluster)  # DBSIZE is asked of those that led when the client looked last
     client = RedisCluster(
         startup_nodes=[ClusterNode("127.0.0.1", cluster.ports[1])],
         retry=Retry(ConstantBackoff(PAUSE_SECONDS), RETRIES), socket_timeout=PATIENCE_SECONDS,
     )  # fmt: skip
-
-    def knows_all_leaders() -> bool:
-        client.nodes_manager.initialize()  # type: ignore[no-untyped-call]
-        return {node.port for node in client.get_primaries()} == {cluster.ports[node] for node in leaders(cluster, 1)}
-
-    eventually(knows_all_leaders)  # leaders may be spread just now
+    assert {node.port for node in client.get_primaries()} == {*cluster.ports.values()}
     acknowledged: Counter[str] = Counter()
     errors = []
     for number in range(ROUNDS):
@@ -154,7 +148,7 @@ def test_clients_of_node_js(cluster: RealCluster, library: str) -> None:
 @pytest.mark.skipif(shutil.which("redis-cli") is None, reason="redis-cli is not installed")
 def test_redis_s_own_tools(cluster: RealCluster) -> None:
     """redis-benchmark ends when a node leads that did not when it began, as one does that was just started."""
-    eventually(lambda: {*leaders(cluster, 3)} == {*cluster.ports})
+    wait_spread(cluster)
     where = f"127.0.0.1:{cluster.ports[3]}"
     masters = len(cluster.ports)
 

@@ -56,7 +56,7 @@ def test_a_cluster_that_loses_one_node_after_the_other(servers: list[Server]) ->
 
     servers[2].kill()
     dead = f"node 3 at {third} does not answer (Connection refused)"
-    assert wait_health(f"{third},{first}", 1).splitlines()[0] == f"degraded: {dead}"
+    eventually(lambda: wait_health(f"{third},{first}", 1).splitlines()[0] == f"degraded: {dead}")
 
     servers[1].kill()
     said = wait_health(first, 2)

@@ -52,6 +52,7 @@ def test_every_node_of_a_cluster_answers_for_all(tmp_path: Path) -> None:
     try:
         for node in cluster.ports:
             cluster.start(node, "--http-port", "0", "--redirect", "moved", "--initial-shards", "3")
+        cluster.wait_settled()
         ports = [cluster.servers[node].wait_http_port() for node in cluster.ports]
         eventually(lambda: all(fetch(port, "GET", "/readyz").status == 200 for port in ports))
         for number in range(9):
@@ -62,8 +63,9 @@ def test_every_node_of_a_cluster_answers_for_all(tmp_path: Path) -> None:
             assert [member["id"] for member in fetch(port, "GET", "/status").json["members"]] == [1, 2, 3]
         for node in (2, 3):
             cluster.servers[node].kill()
-        eventually(lambda: fetch(ports[0], "GET", "/readyz").status == 503)
-        assert "has no leader" in fetch(ports[0], "GET", "/readyz").json["detail"]
+        eventually(lambda: b"has no leader" in fetch(ports[0], "GET", "/readyz").body)
+        unready = fetch(ports[0], "GET", "/readyz")
+        assert (unready.status, "has no leader" in unready.json["detail"]) == (503, True)
         assert fetch(ports[0], "GET", "/status").json["ready"] is False
         assert fetch(ports[0], "GET", "/metrics").status == 200
         assert fetch(ports[0], "PUT", "/kv/1", b"v").status in (503, 504)

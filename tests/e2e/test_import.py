@@ -10,14 +10,13 @@ import pytest
 from redraft.cli.transfer.change_lane import ChangeLane
 from redraft.cli.transfer.lane import Batch
 from redraft.cli.transfer.loading import Loading
-from redraft.levels import NEWEST
 from redraft.rdb import file_writer
 from redraft.rdb.contents import ListContent, SetContent, StringContent
 from redraft.rdb.encode import encode
 from redraft.rdb.file_writer import FileWriter
 from redraft.shard.entry import EXEC, MULTI, pack
 from support.command_line import redraft, told
-from support.real_cluster import RealCluster, eventually
+from support.real_cluster import RealCluster
 
 STRINGS = 3000
 LISTS = 12
@@ -56,7 +55,7 @@ def test_a_node_dies_while_a_file_is_brought(tmp_path: Path, monkeypatch: pytest
     try:
         for node in cluster.ports:
             cluster.start(node, "--initial-shards", "4", "--redirect", "moved")
-        eventually(lambda: cluster.raft(1)["cluster_feature_level"] == NEWEST)  # before that functions are refused
+        cluster.wait_settled()  # before that functions are refused
         report = told("import", tmp_path / "dump.rdb", "-a", ",".join(f"127.0.0.1:{cluster.ports[n]}" for n in (2, 1)))
         assert cluster.servers[2].process.poll() is not None
         assert (report["brought"], report["refused"]) == (STRINGS + 2 * LISTS, 0)

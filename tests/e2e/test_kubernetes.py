@@ -172,7 +172,7 @@ def test_the_cluster_follows_its_stateful_set(pods: Pods) -> None:
     pods.scale(4)
     eventually(lambda: sorted(pods.roles()) == ["leader", "voter", "voter", "voter"])
     assert pods.scale(1) == ["removed: 2\n", "removed: 3\n", "removed: 4\n"]
-    assert pods.roles() == ["leader"]
+    eventually(lambda: pods.roles() == ["leader"])
     pods.scale(3)
     eventually(lambda: sorted(pods.roles()) == ["leader", "voter", "voter"])
     assert pods.scale(0) == [f"redraft-{number} stays in the cluster\n" for number in range(3)]

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import redis
+from redis.exceptions import BusyLoadingError, ClusterDownError
 
 from redraft import __version__
 from redraft.levels import NEWEST
@@ -105,7 +105,22 @@ def three(nodes: Nodes) -> list[Server]:
     wait_voters(first, 1, 2)
     third = nodes.join("n3", second)
     wait_voters(third, 1, 2, 3)
-    return [first, second, third]
+    servers = [first, second, third]
+    eventually(lambda: all_know_the_same(servers))
+    return servers
+
+
+def all_know_the_same(servers: list[Server]) -> bool:
+    """Whether each node hears the others, and has the same roles and the same table, of the newest level. `redraft
+    members` tells only what the leader knows."""
+    views = [server.client().execute_command("REDRAFT", "VIEW") for server in servers]
+    tables = [asked(server, "table") for server in servers]
+    return (
+        all(member[b"reachable"] for view in views for member in view)
+        and len({tuple(member[b"role"] for member in view) for view in views}) == 1
+        and all(table == tables[0] for table in tables)
+        and tables[0]["level"] == NEWEST
+    )
 
 
 def test_nodes_join_catch_up_and_become_voters(nodes: Nodes) -> None:
@@ -113,7 +128,7 @@ def test_nodes_join_catch_up_and_become_voters(nodes: Nodes) -> None:
     for server in servers:
         assert server.client().dbsize() == 100
     servers[0].kill()
-    eventually(lambda: "leader" in roles(servers[2]).values())
+    eventually(lambda: "leader" in [role for node, role in roles(servers[2]).items() if node != 1])
     assert servers[2].client().get("key:7") == b"7"
     # They need not be told again who they are.
     servers[1].kill()
@@ -154,24 +169,26 @@ def test_a_node_that_joins_answers_no_read_before_it_has_the_data(nodes: Nodes) 
     answers = []
 
     def has_become_a_voter() -> bool:
+        is_voter = sorted(roles(first).values()) == ["leader", "voter"]
         client = second.client(socket_timeout=PATIENCE_SECONDS)
         for ask in (lambda: client.llen("list"), lambda: client.execute_command("EXISTS", "list") * 100):
             try:
                 answers.append(ask())
-            except redis.RedisError as error:
-                answers.append(str(error).split(" ", 1)[0])
-        return sorted(roles(first).values()) == ["leader", "voter"]
+            except (ClusterDownError, BusyLoadingError):
+                answers.append("refused")
+        return is_voter
 
     eventually(has_become_a_voter)
-    assert {*answers} <= {100, "CLUSTERDOWN", "LOADING"}
+    assert {*answers} <= {100, "refused"}
     assert answers[-1] == 100
 
 
 def test_leadership_is_handed_over(watched: list[Server]) -> None:
     servers = watched
     assert asked(servers[0], "transfer-leader", "3") == {"leader-id": 3}
+    eventually(lambda: asked(servers[1], "status")["leader-id"] == 3)
     status = asked(servers[1], "status")
-    assert (status["leader-id"], status["feature-level"]) == (3, NEWEST)
+    assert status["feature-level"] == NEWEST
     assert [node["version"] for node in status["nodes"]] == [__version__] * 3
     assert servers[1].client().incr("n") == 1
     wait_voters(servers[0], 1, 2, 3)
@@ -183,7 +200,7 @@ def test_nodes_are_removed_alive_or_dead(nodes: Nodes) -> None:
     assert asked(servers[1], "remove", "3") == {"removed": 3}
     wait_voters(servers[0], 1, 2)
     assert asked(servers[1], "leave") == {"removed": 2}
-    assert roles(servers[0]) == {1: "leader"}
+    eventually(lambda: roles(servers[0]) == {1: "leader"})
     assert servers[0].client().incr("n") == 1
     assert servers[1].wait() == 0
     assert "this node was removed from the cluster" in servers[1].output
@@ -197,8 +214,7 @@ def test_nodes_are_removed_alive_or_dead(nodes: Nodes) -> None:
 def test_a_leader_leaves_while_clients_write(nodes: Nodes) -> None:
     servers = three(nodes)
     assert asked(servers[0], "leave") == {"removed": 1}
-    eventually(lambda: "leader" in roles(servers[1]).values())
-    assert set(roles(servers[1])) == {2, 3}
+    eventually(lambda: roles(servers[1]) in ({2: "leader", 3: "voter"}, {2: "voter", 3: "leader"}))
     assert servers[2].client(socket_timeout=PATIENCE_SECONDS).incr("n") == 1
 
 

@@ -14,9 +14,8 @@ from redis.cluster import ClusterNode, RedisCluster
 
 from redraft.cli.client import NodeClient
 from redraft.cli.slot_moves import move
-from redraft.levels import NEWEST
 from support.processes import Connection, ReplyError
-from support.real_cluster import PATIENCE_SECONDS, RealCluster, eventually
+from support.real_cluster import PATIENCE_SECONDS, RealCluster
 
 SHARDS = 4
 KEYS = [f"count:{number}" for number in range(64)]
@@ -29,7 +28,7 @@ def cluster(tmp_path: Path) -> Iterator[RealCluster]:
     try:
         for node in cluster.ports:
             cluster.start(node, "--initial-shards", str(SHARDS), *(["--redirect", "moved"] if node < 3 else []))
-        eventually(lambda: cluster.raft(3)["cluster_feature_level"] == NEWEST)
+        cluster.wait_settled()
         yield cluster
         assert [server.output for server in cluster.servers.values() if server.process.poll() is not None] == []
     finally:

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 import redis
 
-from redraft.levels import NEWEST
 from support.certificates import Authority
 from support.processes import START_SECONDS
 from support.real_cluster import RealCluster, eventually
@@ -24,11 +23,12 @@ LARGE_BYTES = 32 << 20
 
 
 def pulse_of(cluster: RealCluster, node: int) -> int:
-    """The process that a node's pulse leaves from."""
+    """The process that a node's pulse leaves from, once there is one: it is started again after a pause."""
     parent = cluster.servers[node].process.pid
-    children = Path(f"/proc/{parent}/task/{parent}/children").read_text().split()
-    assert len(children) == 1
-    return int(children[0])
+    children = Path(f"/proc/{parent}/task/{parent}/children")
+    eventually(lambda: bool(children.read_text()))
+    (child,) = children.read_text().split()
+    return int(child)
 
 
 def has_pulses(cluster: RealCluster, node: int) -> bool:
@@ -58,7 +58,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RealClus
         cluster.start(node)
     for node in cluster.ports:
         eventually(lambda node=node: has_pulses(cluster, node))  # type: ignore[misc]
-    cluster.leader()
+    cluster.wait_settled()
     yield cluster
     cluster.stop()
 
@@ -101,7 +101,6 @@ def test_a_script_that_takes_seconds_costs_no_lead(cluster: RealCluster) -> None
     for node in cluster.ports:
         cluster.client(node).config_set("node-stall-timeout", 2000)
     cluster.client(leader).config_set("busy-reply-threshold", 2500)
-    eventually(lambda: cluster.raft(leader)["cluster_feature_level"] == NEWEST)
     answers: list[object] = []
 
     def run() -> None:

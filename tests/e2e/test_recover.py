@@ -160,6 +160,8 @@ def test_a_copy_from_when_a_node_was_alone_does_not_run_beside_its_cluster(machi
 def test_a_recovery_that_was_cut_off_is_completed_by_the_next_start(machines: Machines) -> None:
     first, second, third = (machines.member(node) for node in (1, 2, 3))
     assert client(first).set("k", "v")
+    assert client(first).get("k") == b"v"  # now it has the entry, which the two others may have committed alone
+    eventually(lambda: (raft := client(first).info("raft"))["raft_stable_index"] == raft["raft_last_index"])
     for server in (second, third, first):
         server.kill()
     node = machines.directory / "n1" / "node.json"

@@ -9,6 +9,9 @@ from pathlib import Path
 from support.processes import Connection, Server
 from support.real_cluster import PATIENCE_SECONDS, RealCluster, eventually
 
+SHARE = 13
+"""Of a hundred writes, by eight clients or more."""
+
 
 class Counting:
     """A client of one node that counts, and keeps every error."""
@@ -32,6 +35,10 @@ class Counting:
                 self.acknowledged += 1
             else:
                 self.errors.append(str(reply))
+
+    def wait_counted(self) -> None:
+        """Wait until it has done its share of a test's hundred writes, or has met an error."""
+        eventually(lambda: self.acknowledged >= SHARE or bool(self.errors))
 
     def stop(self) -> None:
         self._stopping.set()
@@ -60,6 +67,7 @@ def test_a_rolling_restart_fails_no_command_of_clients_of_other_nodes(tmp_path: 
             cluster.start(stopped)
             eventually(lambda stopped=stopped: follows(stopped))  # type: ignore[misc]
             for node, client in clients.items():
+                client.wait_counted()
                 client.stop()
                 assert client.errors == [], f"while node {stopped} was restarted, at node {node}"
                 acknowledged += client.acknowledged
@@ -103,6 +111,7 @@ def test_a_rolling_replacement_fails_no_command_of_clients_of_other_nodes(tmp_pa
             assert "was removed from the cluster" in gone.output
             voters(new, *servers)
             for number, client in clients.items():
+                client.wait_counted()
                 client.stop()
                 assert client.errors == [], f"while node {old} was replaced, at node {number}"
                 acknowledged += client.acknowledged
@@ -118,11 +127,10 @@ def test_what_clients_of_a_node_that_leaves_are_not_answered_was_not_executed(tm
     try:
         for node in cluster.ports:
             cluster.start(node)
+        cluster.wait_settled()  # a node that does not hear both others refuses to leave
         leaving = cluster.others(cluster.leader())[0]
         clients = [Counting(cluster.ports[leaving]) for _ in range(20)]
         eventually(lambda: all(client.acknowledged for client in clients))
-        # The table of a new cluster lists its nodes a moment later.
-        eventually(lambda: cluster.client(leaving).execute_command("REDRAFT", "TABLE")[b"version"] > 0)
         cluster.client(leaving).execute_command("REDRAFT", "LEAVE")
         assert cluster.servers[leaving].wait() == 0
         for client in clients:

@@ -334,7 +334,7 @@ def cluster(tmp_path: Path, authority: Authority) -> Iterator[RealCluster]:
     cluster = RealCluster(tmp_path, authority=authority)
     for node in cluster.ports:
         cluster.start(node)
-    cluster.leader()
+    cluster.wait_settled()
     yield cluster
     cluster.stop()
 
@@ -345,16 +345,7 @@ def test_a_cluster_over_tls_loses_its_leader(cluster: RealCluster) -> None:
     leader = cluster.leader()
     client = cluster.client(cluster.others(leader)[0])
     cluster.servers[leader].kill()
-
-    def goes_on() -> bool:
-        try:
-            return bool(client.set("k", "v"))
-        except redis.ResponseError as error:
-            if not str(error).startswith(("UNKNOWN", "CLUSTERDOWN")):
-                raise
-            return False
-
-    eventually(goes_on)
+    assert insist(client, "SET", "k", "v")
     cluster.start(leader)
     eventually(
         lambda: cluster.raft(leader)["raft_applied_index"] == cluster.raft(cluster.leader())["raft_applied_index"]
@@ -375,6 +366,8 @@ def test_a_snapshot_is_installed_over_tls(tmp_path: Path, authority: Authority) 
         value = random.Random(1).randbytes(20_000)
         for number in range(200):
             insist(client, "SET", f"key:{number}", value + b"%d" % number)
+        for node in cluster.others(away):
+            cluster.ask(node, "SAVE")  # the log is cut when a flush has ended
         server = cluster.start(away, *few)
         server.wait_printed("is installed")
         applied = "raft_applied_index"
@@ -425,4 +418,4 @@ def test_a_node_with_a_certificate_of_another_ca_is_not_believed(cluster: RealCl
     for other in cluster.others(follower):
         said = f"node {follower} at {HOST}:{cluster.ports[follower]} is not reached: TLS: "
         cluster.servers[other].wait_printed(said)
-        assert cluster.client(other).set("k", "v")
+        assert insist(cluster.client(other), "SET", "k", "v")

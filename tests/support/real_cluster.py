@@ -8,7 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import redis
+from redis.exceptions import ClusterDownError
 
+from redraft.levels import NEWEST
 from support.certificates import Authority
 from support.processes import Server, free_port
 
@@ -41,11 +43,12 @@ class RealCluster:
         return server
 
     def start_empty(self, *arguments: str) -> None:
-        """Start those that do not run, and take all data away."""
+        """Start those that do not run, wait until the cluster has settled, and take all data away."""
         for node in self.ports:
             server = self.servers.get(node)
             if server is None or server.process.poll() is not None:
                 self.start(node, *arguments)
+        self.wait_settled()
         insist(self.client(self.leader()), "FLUSHALL")
 
     def _ports(self, node: int) -> list[str]:
@@ -59,7 +62,7 @@ class RealCluster:
         options = self._authority.client_options() if self._authority is not None else {}
         return self.servers[node].client(socket_timeout=PATIENCE_SECONDS, **options)
 
-    def ask(self, node: int, *words: object) -> object:
+    def ask(self, node: int, *words: object) -> Any:
         """What a node answers, over a connection that stays."""
         return self._asking[node].execute_command(*words)  # type: ignore[no-untyped-call]
 
@@ -83,6 +86,25 @@ class RealCluster:
             assert time.monotonic() < deadline, "no leader"
             time.sleep(LOOK_SECONDS)
 
+    def leaders(self, node: int) -> list[int]:
+        """Who leads each shard, as a node knows it; 0 where it knows nobody."""
+        return [shard[b"leader-id"] or 0 for shard in self.ask(node, "REDRAFT", "SHARDS")]
+
+    def is_settled(self) -> bool:
+        """Whether every node hears all others, takes every command, and knows the same leaders. That one of them leads,
+        or that a write is answered, tells only of a majority."""
+        known = {tuple(self.leaders(node)) for node in self.ports}
+        return (
+            len(known) == 1
+            and all(known.pop())
+            and all(self.raft(node)["cluster_feature_level"] == NEWEST for node in self.ports)
+            and all(member[b"reachable"] for node in self.ports for member in self.ask(node, "REDRAFT", "VIEW"))
+        )
+
+    def wait_settled(self) -> None:
+        """Wait until the cluster has settled; all of its nodes must run."""
+        eventually(self.is_settled)
+
     def others(self, node: int) -> list[int]:
         """All nodes but one."""
         return [each for each in self.ports if each != node]
@@ -103,13 +125,20 @@ def eventually(look: Callable[[], bool]) -> None:
 
 
 def insist(client: redis.Redis, *words: object) -> object:
-    """Send a command, again if it is not known whether it was executed: a busy machine elects now and then."""
+    """Send a command, again if it was not executed for want of a leader, or if it is not known whether it was: a busy
+    machine elects now and then."""
+    deadline = time.monotonic() + PATIENCE_SECONDS
     while True:
         try:
             return client.execute_command(*words)  # type: ignore[no-untyped-call]
         except redis.ResponseError as error:
-            if not str(error).startswith("UNKNOWN "):
+            if not tells_of_lost_leader(error) or time.monotonic() > deadline:
                 raise
+
+
+def tells_of_lost_leader(error: redis.ResponseError) -> bool:
+    """Whether an error is UNKNOWN or CLUSTERDOWN; redis-py has a class for the latter, and drops the word."""
+    return isinstance(error, ClusterDownError) or str(error).startswith("UNKNOWN ")
 
 
 def digest(cluster: RealCluster, node: int) -> object:
