@@ -16,21 +16,28 @@ from redraft.cli.offline import moment
 from support.certificates import Authority
 from support.command_line import redraft
 from support.processes import Server
-from support.real_cluster import RealCluster, eventually
+from support.real_cluster import RealCluster, eventually, insist, now_ms
+
+LIFE_MS = 1_000_000
 
 
 def storage(client: redis.Redis) -> dict[str, Any]:
     return client.info("storage")
 
 
-def now_ms(client: redis.Redis) -> int:
-    """The time of the state, after which the next write comes."""
-    seconds, microseconds = client.time()
-    before = int(seconds * 1000 + microseconds // 1000)
-    while True:
-        seconds, microseconds = client.time()
-        if seconds * 1000 + microseconds // 1000 > before + 1:
-            return before + 1
+def now_of_all_ms(client: redis.Redis, keys: list[str]) -> int:
+    """A time that lies behind all writes to the shards of some keys, and before the next ones. Each shard has a clock
+    of its own, which TIME does not tell, but the deadline of a key does."""
+
+    def times_ms() -> list[int]:
+        with client.pipeline(transaction=False) as pipe:
+            for key in keys:
+                pipe.set(f"{{{key}}}:clock", "", px=LIFE_MS).pexpiretime(f"{{{key}}}:clock")
+            return [deadline_ms - LIFE_MS for deadline_ms in pipe.execute()[1::2]]
+
+    latest_ms = max(times_ms())
+    eventually(lambda: min(times_ms()) > latest_ms)
+    return latest_ms
 
 
 def wait_archived(client: redis.Redis) -> None:
@@ -201,11 +208,11 @@ def test_whoever_leads_next_goes_on_where_the_last_one_ended(tmp_path: Path) -> 
         other, *_ = cluster.others(first)
         client = cluster.client(other)
         for key in keys:
-            client.set(key, "old")
-        moment_ms = now_ms(client)
+            insist(client, "SET", key, "old")
+        moment_ms = now_of_all_ms(client, keys)
         cluster.servers[first].kill()
         for key in keys:
-            eventually(lambda key=key: _is_set(client, key, "new"))
+            insist(client, "SET", key, "new")
         eventually(lambda: len(archivers(*cluster.others(first))) == 1)
         (second,) = archivers(*cluster.others(first))
         wait_archived(cluster.client(second))
@@ -216,11 +223,3 @@ def test_whoever_leads_next_goes_on_where_the_last_one_ended(tmp_path: Path) -> 
     assert len(Store(place).backups()) == 1
     assert restored(place, tmp_path / "first", moment_ms, *keys) == [b"old"] * len(keys)
     assert restored(place, tmp_path / "last", last_ms, *keys) == [b"new"] * len(keys)
-
-
-def _is_set(client: redis.Redis, key: str, value: str) -> bool:
-    """Set a key, unless nobody leads its shard for now."""
-    try:
-        return bool(client.set(key, value))
-    except redis.ResponseError:
-        return False

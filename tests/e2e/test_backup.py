@@ -20,6 +20,7 @@ from redraft.cli.backup.take import Follower, Taker
 from redraft.cli.client import Reacher
 from support.command_line import redraft, told
 from support.processes import Server
+from support.real_cluster import now_ms
 
 KEYS = [f"key:{number}" for number in range(60)]
 
@@ -65,9 +66,7 @@ def test_a_cluster_is_restored_to_a_moment_between_two_writes(server: Server, tm
     assert follower.stdout is not None
     assert json.loads(follower.stdout.readline())["shards"] == 3
     client.set("marker", "first")
-    between_ms = int(client.time()[0] * 1000 + client.time()[1] // 1000) + 1
-    while client.time()[0] * 1000 + client.time()[1] // 1000 <= between_ms + 1:
-        pass
+    between_ms = now_ms(client)
     client.set("marker", "second")
     client.flushall()
     deadline = time.monotonic() + 60

@@ -144,3 +144,13 @@ def tells_of_lost_leader(error: redis.ResponseError) -> bool:
 def digest(cluster: RealCluster, node: int) -> object:
     """A checksum of all that a node has."""
     return cluster.ask(node, "DEBUG", "DIGEST")
+
+
+def now_ms(client: redis.Redis) -> int:
+    """The time of the state, after which the next write comes."""
+    seconds, microseconds = client.time()
+    before = int(seconds * 1000 + microseconds // 1000)
+    while True:
+        seconds, microseconds = client.time()
+        if seconds * 1000 + microseconds // 1000 > before + 1:
+            return before + 1
