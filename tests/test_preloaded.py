@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 from collections import Counter
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -19,7 +20,10 @@ CANNOT = ("server", "--no-such-option", "1")
 def facts(server: Server) -> tuple[Counter[str], list[str]]:
     """What a process has open, and which signals it heeds how."""
     process = Path(f"/proc/{server.process.pid}")
-    names = [os.readlink(each).partition(":[")[0] for each in (process / "fd").iterdir()]
+    names = []
+    for each in (process / "fd").iterdir():
+        with suppress(FileNotFoundError):  # it was closed just now
+            names.append(os.readlink(each).partition(":[")[0])
     its_own = (f"{server.directory}/", f"{process}/")
     signals = [line for line in (process / "status").read_text().splitlines() if line.startswith("Sig")]
     return Counter(name.removeprefix(its_own[0]).removeprefix(its_own[1]) for name in names), signals

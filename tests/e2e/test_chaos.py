@@ -26,7 +26,9 @@ SEED = 11
 def test_clients_histories_can_be_explained_whatever_happens_to_processes_and_disks(tmp_path: Path) -> None:
     """Without cuts, which take root; and without changes of members, which take long."""
     kinds = ["kill-leader", "pause-leader", "transfer", "restart", "slow-disk", "broken-disk", "clock"]
-    outcome = run(tmp_path, Network(), size=3, seconds=3, seed=SEED, clients=4, pause_seconds=0.04, kinds=kinds)
+    outcome = run(
+        tmp_path, Network(), size=3, seconds=3, seed=SEED, clients=4, pause_seconds=0.04, kinds=kinds, least_faults=2
+    )
     assert outcome.violations == [], f"seed {SEED}\n{outcome.page}"
     assert len(outcome.load.acknowledged) > 50, outcome.page
     assert len(outcome.load.transactions) > 10, outcome.page
@@ -37,7 +39,16 @@ def test_the_same_where_each_node_has_some_of_five_shards(tmp_path: Path) -> Non
     """Slots are moved to other shards, too."""
     kinds, seed = ["kill-leader", "pause-leader", "move-kill", "split"], 5
     outcome = run(
-        tmp_path, Network(), size=4, seconds=3, seed=seed, clients=4, pause_seconds=0.05, kinds=kinds, shards=5
+        tmp_path,
+        Network(),
+        size=4,
+        seconds=3,
+        seed=seed,
+        clients=4,
+        pause_seconds=0.05,
+        kinds=kinds,
+        shards=5,
+        least_faults=2,
     )
     assert outcome.violations == [], f"seed {seed}\n{outcome.page}"
     assert len(outcome.load.acknowledged) > 50, outcome.page

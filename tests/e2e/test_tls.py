@@ -3,6 +3,7 @@ wrong in each way, files that change."""
 
 from __future__ import annotations
 
+import errno
 import random
 import shutil
 import socket
@@ -179,15 +180,16 @@ def test_whoever_does_not_speak_tls_is_cut_and_told_of_quietly(
             data = bytes(broken[: source.randint(1, len(broken))])
         with socket.create_connection((HOST, server.tls_port)) as sock:
             sock.sendall(data)
-            sock.shutdown(socket.SHUT_WR)
             sock.settimeout(PATIENCE_SECONDS)
             try:
+                sock.shutdown(socket.SHUT_WR)
                 while sock.recv(1 << 16):
                     pass
-            except ConnectionResetError:
-                continue
             except TimeoutError:
                 pytest.fail(f"it is not cut: {data!r}, seed {seed}")
+            except OSError as error:  # it may be cut before this end can say that it sends no more
+                if error.errno not in (errno.ECONNRESET, errno.ENOTCONN):
+                    raise
     assert redis_cli(server, authority, "PING") == "PONG"
     assert "Traceback" not in server.output, f"seed {seed}"
     server.wait_printed("is cut: TLS: wrong version number")

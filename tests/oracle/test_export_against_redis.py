@@ -17,6 +17,7 @@ from redraft.rdb.contents import Content
 from support.command_line import redraft, told
 from support.payloads import contents
 from support.processes import RedisServer, Server
+from support.real_cluster import eventually
 from support.tries import tries
 
 
@@ -81,6 +82,7 @@ def test_a_copy_is_of_one_moment(server: Server, redis_server: RedisServer, tmp_
     writer = threading.Thread(target=write)
     writer.start()
     try:
+        eventually(lambda: ours("EXISTS", "a") == 1)
         told("export", "--rdb", tmp_path / "dump.rdb", "-a", f"127.0.0.1:{server.port}")
     finally:
         is_over.set()

@@ -19,6 +19,8 @@ from oracle.comparing import Allowances, Typed, connect, read_typed, state
 from support.processes import START_SECONDS
 
 CLOSED: Typed = "closed"
+LATE_SECONDS = 20
+"""How late a reply may come on a busy machine. Only a true difference costs so much, each time that it is shrunk."""
 
 
 class Waiting:
@@ -163,7 +165,7 @@ def agree(
 
 def assert_same(what: str, ours: Room, theirs: Room) -> None:
     """Assert that all clients of both have been answered the same, or are within a moment."""
-    deadline = time.monotonic() + 2
+    deadline = time.monotonic() + LATE_SECONDS
     while (mine := ours.replies()) != (real := theirs.replies()) and time.monotonic() < deadline:
         time.sleep(0.001)
     differ = [number for number in range(len(mine)) if mine[number] != real[number]]

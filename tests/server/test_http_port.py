@@ -6,6 +6,7 @@ import gc
 import ssl
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -248,7 +249,7 @@ async def test_who_sends_no_request_is_cut(nursery: trio.Nursery) -> None:
     await nursery.start(house.run)
     slow = await silent(house)
     await slow.send_all(b"GET /livez HTTP/1.1\r\nHost: ")
-    with trio.fail_after(60):
+    with trio.fail_after(60), suppress(trio.BrokenResourceError):  # a reset, if it is cut before its bytes are read
         while await slow.receive_some():
             pass
 
