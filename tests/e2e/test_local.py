@@ -131,8 +131,8 @@ def test_the_same_directory_is_the_same_cluster_again_and_a_node_that_dies_stays
     os.kill(second.pids["n2"], signal.SIGKILL)
     second.wait_printed("n2 | was killed by SIGKILL; it is not started again")
     assert insist(client(where[0]), "SET", "k", "w"), "the others go on"
-    with pytest.raises(redis.ConnectionError):
-        client(where[1]).ping()
+    with pytest.raises(ConnectionRefusedError):
+        socket.create_connection(("127.0.0.1", where[1]))
     assert second.signal(signal.SIGINT) == 1
     assert not any(map(runs, second.pids.values()))
 

@@ -13,7 +13,7 @@ import redis
 
 from support.certificates import Authority
 from support.command_line import redraft, told
-from support.processes import Server, free_port
+from support.processes import Connection, Server, free_port
 from support.real_cluster import PATIENCE_SECONDS, eventually
 
 COUNT = 3
@@ -61,8 +61,8 @@ def test_processes_share_the_keys_and_a_port_and_one_that_dies_is_started_again(
         return False
 
     eventually(has_all)
-    with pytest.raises(redis.ConnectionError):
-        client(port + 1).execute_command("SHUTDOWN")
+    with pytest.raises(EOFError):
+        Connection(port + 1)("SHUTDOWN")
     server.wait_printed("p1 | has ended with status 0; it is not started again")
     assert server.stop() == 0
     assert server.output.count("redraft is stopped, bye") == COUNT
