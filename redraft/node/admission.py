@@ -23,7 +23,6 @@ class Host(Protocol):
     settings: Settings
     room: Room
     loading: bool
-    refuses_writes: str | None
 
 
 class Admission:
@@ -37,7 +36,7 @@ class Admission:
         host = self._host
         flags = command.flags
         if session.is_surplus and FROM_NODES not in command.traits:
-            session.close_after_reply = True
+            session.close_when_answered()
             raise CommandError(errors.TOO_MANY_CLIENTS)
         if not session.authenticated and "no_auth" not in flags:
             raise CommandError(errors.NO_AUTH)
@@ -57,8 +56,6 @@ class Admission:
             raise CommandError(errors.LOADING)
         if session.monitor and command.kind is not Kind.SESSION:
             raise CommandError(errors.MONITORS)
-        if host.refuses_writes is not None and any(each.kind is Kind.DATA_WRITE for each in (command, *queued)):
-            raise CommandError(host.refuses_writes)
 
     def admit_queue(self, commands: Sequence[Command]) -> None:
         """Refuse commands that are executed together if one needs room, and there is none. Raises CommandError."""

@@ -16,8 +16,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol
 
+from redraft.node.desk import HELD, Desk
 from redraft.node.forwarded import NOBODY, ForwardedRequest, Forwards, Share
-from redraft.node.session import Blocked, Session
+from redraft.node.session import Session
 from redraft.resp.elements import so_many
 from redraft.resp.encoder import ENCODED_OK
 from redraft.resp.parser import Limits, RequestParser
@@ -25,14 +26,12 @@ from redraft.resp.parser import Limits, RequestParser
 if TYPE_CHECKING:
     from redraft.commands.command import Command
     from redraft.ids import NodeId, Term
-    from redraft.node.desk import Desk
     from redraft.shard.shard import Shard
 
 MOST_SHARE_BYTES = 4 << 10
 """A client that sends more at once has a request of its own."""
 MOST_BYTES = 256 << 10
 """A bundle takes no more writes than this."""
-IN_BUNDLE = Blocked("leader")
 
 
 class Host(Protocol):
@@ -58,7 +57,7 @@ class Bundles:
 
     def take(self, session: Session, command: Command, commands: list[list[bytes]], packed: bytes) -> None:
         """Have the leader execute a run of writes; their session does nothing else until they are answered."""
-        session.blocked = IN_BUNDLE
+        Desk.hold(session)
         key = (command, session.database, session.protocol)
         if key in self.gathered:
             self.gathered[key].append((session, commands, packed))
@@ -85,7 +84,9 @@ class Bundles:
 
     def _send(self, command: Command, database: int, protocol: int, shares: list[Share]) -> None:
         carrier = self._free.pop() if self._free else self._new_carrier()
-        carrier.database, carrier.protocol = database, protocol
+        carrier.database = database
+        if carrier.protocol != protocol:
+            carrier.set_protocol(protocol)
         request = ForwardedRequest(carrier, [])
         request.writes, request.command, request.shares = True, command, shares
         request.calls = sum([len(commands) for _, commands, _ in shares])
@@ -95,7 +96,7 @@ class Bundles:
 
     def _new_carrier(self) -> Session:
         carrier = Session(self._node.desk.new_id(), "", "", RequestParser(Limits()), self._node.steady_ms)
-        carrier.blocked = IN_BUNDLE
+        Desk.hold(carrier)
         return carrier
 
     def part(self, request: ForwardedRequest) -> None:
@@ -137,5 +138,5 @@ class Bundles:
         """Assert the invariants."""
         sessions = [session for shares in self.gathered.values() for session, _, _ in shares]
         assert len(sessions) == len(set(sessions))
-        assert all(session.blocked is IN_BUNDLE or session.closed for session in sessions)
+        assert all(session.blocked is HELD or session.closed for session in sessions)
         assert len(self._free) == len(set(self._free))

@@ -53,7 +53,7 @@ class Channels:
     def subscribe(self, session: Session, kind: ChannelKind, names: Iterable[bytes]) -> list[Push]:
         """Subscribe a session to channels. Returns the confirmation for each."""
         subscriptions = session.subscriptions or Subscriptions()
-        session.subscriptions = subscriptions
+        session.set_subscriptions(subscriptions)
         listeners = self._listeners[kind]
         told = []
         for name in names:
@@ -62,7 +62,6 @@ class Channels:
             if kind is PATTERN and name not in self._matchers:
                 self._matchers[name] = matcher(name)
             told.append(Push([kind.subscribed, name, subscriptions.told(kind)]))
-        session.refresh_plain()
         return told
 
     def unsubscribe(self, session: Session, kind: ChannelKind, names: list[bytes]) -> list[Push]:
@@ -77,8 +76,7 @@ class Channels:
                 self._remove(session, kind, name)
             told.append(Push([kind.unsubscribed, name, subscriptions.told(kind)]))
         if not subscriptions:
-            session.subscriptions = None
-            session.refresh_plain()
+            session.set_subscriptions(None)
         return told or [Push([kind.unsubscribed, None, subscriptions.told(kind)])]
 
     def forget(self, session: Session) -> None:
@@ -87,8 +85,7 @@ class Channels:
             for kind, names in session.subscriptions.by_kind.items():
                 for name in names:
                     self._remove(session, kind, name)
-            session.subscriptions = None
-            session.refresh_plain()
+            session.set_subscriptions(None)
 
     def _remove(self, session: Session, kind: ChannelKind, name: bytes) -> None:
         listeners = self._listeners[kind]

@@ -64,7 +64,6 @@ from redraft.node.room import Room
 from redraft.node.router import Router
 from redraft.node.scripts import Scripts
 from redraft.node.seen_scripts import SeenScripts
-from redraft.node.session import Session
 from redraft.node.session_context import SessionContext
 from redraft.node.settling import Settling
 from redraft.node.side import FurtherSide, Side, share_config
@@ -114,7 +113,7 @@ def new_node(settings: Settings, clock: Clock, random: Random, table: CommandTab
     node.members = Members(node)
     node.resting = Resting(node)
     node.raft_clock = RaftClock(node)
-    node.observer = Observer(node)
+    node.observer = Observer(node, node.on_mode_changed)
     make_side(node)
     node.front = node.router
     node.desk = Desk(settings, clock, node.router.resume)
@@ -134,16 +133,12 @@ def new_node(settings: Settings, clock: Clock, random: Random, table: CommandTab
     node.disk_watch = DiskWatch(node)
 
     def follow_pause() -> None:
-        node.refresh_plain()
+        node.on_mode_changed()
         if not node.pause.in_force:
             node.reaper.step()  # what was due meanwhile is removed before anybody counts
 
-    def stop_monitoring(session: Session) -> None:
-        if node.observer.monitors.pop(session.id, None) is not None:
-            node.refresh_plain()
-
     node.pause = Pause(node.desk, clock, follow_pause)
-    node.desk.on_close = [stop_monitoring, node.turns.forget, node.channels.forget]
+    node.desk.on_close = [node.observer.remove_monitor, node.turns.forget, node.channels.forget]
     return node
 
 
@@ -382,13 +377,12 @@ def begin_to_serve(node: Node, persist: Callable[[list[Persist]], None]) -> None
         if raft.is_alone and not node.founding.under_way:  # others may know better than to let it in
             raft.campaign()
     settle()
-    node.loading = False
+    node.end_loading()
     node.follow_slots()
     for side in node.sides:
-        side.loading = False
+        side.end_loading()
         side.notifications.follow()
         side.leadership.follow()
-    node.refresh_plain()
     settle()
     if all(raft.is_alone for raft in rafts):
         for _ in range(TABLE_STEPS):

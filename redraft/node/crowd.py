@@ -13,12 +13,12 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Protocol
 
 from redraft.commands.command import Command
+from redraft.node.desk import HELD, Desk
 from redraft.node.permission import Permission
-from redraft.node.session import Blocked, Session
+from redraft.node.session import Session
 from redraft.resp.encoder import encode_each
 
 if TYPE_CHECKING:
-    from redraft.node.desk import Desk
     from redraft.node.leadership import Leadership
     from redraft.node.turns import Turns
     from redraft.shard.shard import Shard
@@ -27,7 +27,6 @@ Reading = tuple[Session, list[list[bytes]], Command | None]
 """What a session has sent; and the command that all of it calls, where that is known."""
 Kind = tuple[Command, int, int]
 """What is executed in one go: a command, the database and the protocol."""
-IN_CROWD = Blocked("leader")
 
 
 class Alone(Protocol):
@@ -61,7 +60,7 @@ class Crowd:
 
     def take(self, session: Session, commands: list[list[bytes]], command: Command) -> None:
         """This node serves: execute reads before the tick is over, with those of others."""
-        session.blocked = IN_CROWD
+        Desk.hold(session)
         kind = (command, session.database, session.protocol)
         if kind in self.gathered:
             self.gathered[kind].append((session, commands, command))
@@ -124,4 +123,4 @@ class Crowd:
         """Assert the invariant."""
         sessions = [session for alike in self.gathered.values() for session, _, _ in alike]
         assert len(sessions) == len(set(sessions))
-        assert all(session.blocked is IN_CROWD or session.closed for session in sessions)
+        assert all(session.blocked is HELD or session.closed for session in sessions)

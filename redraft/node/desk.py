@@ -3,6 +3,7 @@
 Theory. A session's commands are looked at by the router; everybody else who has to do with sessions comes here. To
 *block* a session is to look at nothing more that it sends until it is *unblocked*, with the answer to what blocked it.
 It then goes on, but not at once (`wake`): whoever unblocks it may stand in the middle of what the router is doing.
+Nobody but the desk sets or clears `Session.blocked` (`tests/test_owners.py`).
 
 Invariants (`check`): a session with replies that are ready is in `outgoing`, or in `soon`; a blocked session's timer is
 set as long as it is blocked.
@@ -24,6 +25,8 @@ from redraft.resp.reply import NIL_ARRAY
 from redraft.settings import Settings
 
 _NOTHING = (encode(NIL_ARRAY, 2), encode(NIL_ARRAY, 3))
+HELD = Blocked("leader")
+"""Why a session is blocked that `Desk.hold` was called for."""
 SENT_SOON = 512
 """How many sessions a tick hands out of those that `send_soon` was told of: some milliseconds of sending."""
 
@@ -64,8 +67,7 @@ class Desk:
         )
         steady_ms = self._clock.monotonic_ns() // 1_000_000
         session = Session(self.new_id(), address, local_address, RequestParser(limits), steady_ms, unix=unix)
-        session.authenticated = not settings.requirepass
-        session.refresh_plain()
+        session.set_authenticated(not settings.requirepass)
         self.clients[session.id] = session
         return session
 
@@ -78,8 +80,7 @@ class Desk:
         """A connection is gone: forget the session; what it has in flight is still applied."""
         if session.closed:
             return
-        session.closed = True
-        session.refresh_plain()
+        session.mark_closed()
         if not session.is_guest:
             del self.clients[session.id]
         self.outgoing.pop(session, None)
@@ -111,8 +112,7 @@ class Desk:
         session.segments.clear()
         session.backlog.clear()
         session.unread.clear()
-        session.killed = session.close_after_reply = True
-        session.refresh_plain()
+        session.cut_off()
         self.outgoing[session] = None
 
     def follow_query_buffer_limit(self) -> None:
@@ -123,8 +123,7 @@ class Desk:
     def let_all_in(self) -> None:
         """No client needs a password any more."""
         for session in self.clients.values():
-            session.authenticated = session.parser.authenticated = True
-            session.refresh_plain()
+            session.set_authenticated(True)
 
     def take_outgoing(self) -> dict[Session, None]:
         """The sessions whose clients are to be sent something, in order; from now on others are gathered."""
@@ -167,6 +166,31 @@ class Desk:
         if blocked.deadline_ns is not None and blocked.on_timeout is not None:
             blocked.timer = self.timers.at(blocked.deadline_ns, lambda: self._time_out(session, blocked))
 
+    @staticmethod
+    def hold(session: Session) -> None:
+        """A faster `block` for the usual case: the session's commands are gathered with those of others, and the wait
+        has no deadline and cannot be ended early."""
+        session.blocked = HELD
+
+    @staticmethod
+    def release(session: Session) -> None:
+        """End a wait that has no deadline, without an answer. The caller sees to what becomes of the session."""
+        session.blocked = None
+
+    def set_backlog_aside(self, session: Session) -> list[list[bytes]]:
+        """Release a session so that the commands it waited with can be routed. Returns what it has sent behind them,
+        which the caller hands to `go_on_with` afterwards."""
+        self.release(session)
+        self.outgoing[session] = None
+        later = list(session.backlog)
+        session.backlog.clear()
+        return later
+
+    def go_on_with(self, session: Session, later: list[list[bytes]]) -> None:
+        """Give a session back what `set_backlog_aside` took, and have it go on at once."""
+        session.backlog.extend(later)
+        self.resume(session)
+
     def unblock(self, session: Session, reply: Any) -> None:
         """Answer a blocked session (unless NO_REPLY) and go on with what it sent meanwhile."""
         blocked, session.blocked = session.blocked, None
@@ -192,8 +216,7 @@ class Desk:
         if session.reply_mode is ReplyMode.ON:
             session.answer_encoded(data)
         elif session.reply_mode is ReplyMode.SKIP_NEXT:
-            session.reply_mode = ReplyMode.ON
-            session.refresh_plain()
+            session.set_reply_mode(ReplyMode.ON)
         if hangs_up:
             self.hang_up(session)
         self.unblock(session, NO_REPLY)

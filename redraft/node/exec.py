@@ -88,9 +88,7 @@ class Exec:
             spoiled = True  # nobody knows yet what they will change
         if session.watched and not host.shard.takes({key_slot(key) for _, key in session.watched}):
             spoiled = True  # they may be changed elsewhere
-        session.multi = None
-        session.multi_failed = False
-        session.refresh_plain()
+        session.end_multi()
         if failed or spoiled:
             host.unwatch(session)
             return CommandError(errors.EXEC_ABORT) if failed else NIL_ARRAY

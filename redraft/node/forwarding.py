@@ -252,8 +252,8 @@ class Forwarding:
                 self._abort(request)
                 continue
             if request.split is not None:
-                session.multi, commands = request.split.queued, [AGAIN]
-                session.refresh_plain()
+                session.begin_multi(request.split.queued)
+                commands = [AGAIN]
             elif request.token:
                 commands = [asked_again(commands[0], passed_ms)]
             self._end(request)
@@ -278,13 +278,9 @@ class Forwarding:
             self._finish(request, encode(moved[0], session.protocol))
             return True
         self._end(request)
-        session.blocked = None
-        later = list(session.backlog)
-        session.backlog.clear()
-        node.desk.outgoing[session] = None
+        later = node.desk.set_backlog_aside(session)
         node.router.route(session, request.commands, None, node.leadership.permission())
-        session.backlog.extend(later)
-        node.desk.resume(session)
+        node.desk.go_on_with(session, later)
         return True
 
     def _ask_majority(self) -> None:
@@ -347,7 +343,7 @@ class Forwarding:
         session = request.session
         self._end(request)
         node = self._node
-        session.blocked = None
+        node.desk.release(session)
         session.wait_began_ms = request.began_ms
         if session.watches_remotely:
             # What it watches at another node, this one does not see.
@@ -356,17 +352,14 @@ class Forwarding:
             add_internal(node, session, request.commands)
             node.desk.unblock(session, NO_REPLY)
         elif request.split is not None:
-            session.multi = request.split.queued
+            session.begin_multi(request.split.queued)
             session.reply(node.exec.execute(session, permission))
             node.desk.unblock(session, NO_REPLY)
         else:
-            later = list(session.backlog)
-            session.backlog.clear()
-            node.desk.outgoing[session] = None
+            later = node.desk.set_backlog_aside(session)
             node.turns.begin()
             node.router.route(session, request.commands, None, permission)
-            session.backlog.extend(later)
-            node.desk.resume(session)
+            node.desk.go_on_with(session, later)
 
     def _end(self, request: ForwardedRequest) -> Any:
         """End a request. Returns the reply with which the log has ended its wait, or NO_REPLY."""

@@ -127,10 +127,12 @@ class Guests:
             raise FrameError("a request that does not hold commands")
         guest.map_version = node.slot_map.version
         guest.database = request.database
-        guest.protocol = request.protocol
+        if guest.protocol != request.protocol:
+            guest.set_protocol(request.protocol)
         guest.written[request.group] = max(guest.written.get(request.group, 0), request.write_index)
         guest.wait_token, guest.wait_began_ms = request.token, request.began_ms
-        guest.reply_mode = ReplyMode.ON
+        if not guest.plain:
+            guest.set_reply_mode(ReplyMode.ON)
         self._asked[guest] = (sender, request)
         node.desk.outgoing[guest] = None
         if request.is_internal:
@@ -138,13 +140,13 @@ class Guests:
         elif request.transaction:
             try:
                 # The other node may have heard earlier of the level that allows them.
-                guest.multi = [(_passed(node.table.lookup_forwarded(argv)), argv) for argv in commands]
-                node.admission.admit_queue([command for command, _ in guest.multi])
+                queued = [(_passed(node.table.lookup_forwarded(argv)), argv) for argv in commands]
+                node.admission.admit_queue([command for command, _ in queued])
             except CommandError as error:
-                guest.multi = None
                 node.watches.unwatch(guest)
                 guest.reply(errors.exec_aborted_by(error))
             else:
+                guest.begin_multi(queued)
                 guest.reply(node.exec.execute(guest, node.leadership.permission()))
         else:
             node.turns.begin()
@@ -203,7 +205,7 @@ class Guests:
             return False
         sender, request = self._asked[guest]
         self._node.peers.send_answer(sender, refusal(request))
-        guest.blocked = None
+        self._node.desk.release(guest)
         self._close(sender, request.session)
         return True
 

@@ -234,9 +234,7 @@ class Node(Side):
         self.desk.check()
         self.channels.check()
         self.slices.check()
-        plain = self.plain
-        self.refresh_plain()
-        assert plain == self.plain
+        assert all(side.plain == self.is_plain() for side in self.sides)
         if not self.loading:
             for part in (self.config, self.turns, self.memory):
                 part.check()

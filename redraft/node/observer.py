@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from redraft.commands.command import LONGEST_BITS, Command
@@ -55,8 +55,9 @@ class Host(Protocol):
 class Observer:
     """The observations of one node."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: Host, on_monitors_changed: Callable[[], None]) -> None:
         self._node = node
+        self._on_monitors_changed = on_monitors_changed
         self.slowlog: SlowLog = SlowLog()
         self.elsewhere = SlowElsewhere(node, self.slowlog, self.refresh_slow)
         self.access_log = AccessLog()
@@ -65,6 +66,18 @@ class Observer:
         """The sessions that called MONITOR, by id."""
         self.slow_ns = NEVER_NS
         """Commands that take at least so long are shown to SLOWLOG and LATENCY."""
+
+    def add_monitor(self, session: Session) -> None:
+        """Show every command to a session from now on."""
+        session.set_monitor(True)
+        self.monitors[session.id] = session
+        self._on_monitors_changed()
+
+    def remove_monitor(self, session: Session) -> None:
+        """Stop showing commands to a session, if it is a monitor."""
+        if self.monitors.pop(session.id, None) is not None:
+            session.set_monitor(False)
+            self._on_monitors_changed()
 
     def feed_monitors(self, session: Session, argv: list[bytes]) -> None:
         """Show a command to the monitoring sessions."""

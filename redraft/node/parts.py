@@ -177,8 +177,6 @@ class Parts:
         self.place = 0
         """The position of this side among the node's sides (`side`)."""
         self.loading = True
-        self.refuses_writes: str | None = None
-        """The error for writes while the node takes none."""
         self.serves = False
         """Whether data may be read and written here: this node leads, and is sure of it."""
         self.plain = False

@@ -30,6 +30,7 @@ from redraft.commands.command import Command
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, Index, NodeId
 from redraft.node.crowd import Crowd, Reading
+from redraft.node.desk import Desk
 from redraft.node.forwarded import ForwardedRequest, Forwards
 from redraft.node.peers import ReadIndex
 from redraft.node.permission import INDEX, Permission, stale
@@ -43,7 +44,6 @@ if TYPE_CHECKING:
     from redraft.cluster.config_group import ConfigGroup
     from redraft.commands.table import CommandTable
     from redraft.node.clocks import Clocks
-    from redraft.node.desk import Desk
     from redraft.node.peers import Peers
     from redraft.node.router import Router
     from redraft.node.slot_map import SlotMap
@@ -131,13 +131,15 @@ class Reads:
     def take(self, session: Session, commands: list[list[bytes]], command: Command | None = None) -> None:
         """Execute reads as soon as they may be; the session does nothing else until then. `command` is what all of them
         call, where that is known."""
-        session.blocked = _WAITS_FOR_INDEX
         if command is None and self._may_wait(commands):
-            session.blocked = Blocked(
+            blocked = Blocked(
                 "leader",
                 on_timeout=lambda: self._end(session, NIL_ARRAY),
                 on_error=lambda: self._end(session, CommandError(errors.UNBLOCKED)),
             )
+            self._node.desk.block(session, blocked)
+        else:
+            Desk.hold(session)
         self.gathered.append((session, commands, command))
 
     def _may_wait(self, commands: list[list[bytes]]) -> bool:
@@ -196,7 +198,7 @@ class Reads:
         if write_index <= shard.applied.index:
             self._execute([(session, commands, None)], None)
             return
-        session.blocked = _WAITS_FOR_INDEX
+        Desk.hold(session)
         found = self._new_round([(session, commands, None)])
         found.index = Index(write_index)
         node = self._node
@@ -230,17 +232,14 @@ class Reads:
         for session, commands, _ in reads:
             if session.closed:
                 continue
-            waited, session.blocked = session.blocked is not None, None
-            node.desk.outgoing[session] = None
-            later = list(session.backlog)
-            session.backlog.clear()
+            waited = session.blocked is not None
+            later = node.desk.set_backlog_aside(session)
             node.turns.begin()
             node.router.route(session, commands, None, permission)
             if waited:  # else whoever is looking at what it has sent goes on
                 resumed.append((session, later))
         for session, later in resumed:
-            session.backlog.extend(later)
-            node.desk.resume(session)
+            node.desk.go_on_with(session, later)
 
     def _find_due(self, session: Session, commands: list[list[bytes]]) -> bool:
         node = self._node
@@ -379,6 +378,3 @@ class Reads:
         assert len(waiting) == len(set(waiting))
         assert all(session.blocked is not None for session in waiting if not session.closed)
         assert not self._asked or self._asked in self._rounds
-
-
-_WAITS_FOR_INDEX = Blocked("leader")

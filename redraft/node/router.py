@@ -317,9 +317,8 @@ class Router:
         self._node.often.warning(
             log, session.host, "client %s is closed: it is owed %d bytes of replies in one tick", session.address, size
         )
-        session.killed = session.close_after_reply = True
+        session.cut_off()
         session.out.clear()
-        session.refresh_plain()
         return True
 
     def resume(self, session: Session) -> None:
@@ -424,8 +423,7 @@ class Router:
             " Connection from %s aborted.",
             session.address,
         )  # fmt: skip
-        session.killed = session.close_after_reply = True
-        session.refresh_plain()
+        session.cut_off()
 
     def show(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Show a command to the monitoring sessions, once it was executed or is on its way into the log. (Redis says of
@@ -443,9 +441,7 @@ class Router:
             session.multi_failed = session.multi is not None
             return error
         self._node.unwatch(session)
-        session.multi = None
-        session.multi_failed = False
-        session.refresh_plain()
+        session.end_multi()
         return errors.exec_aborted_by(error)
 
     def _write(self, session: Session, command: Command, argv: list[bytes]) -> None:

@@ -5,6 +5,10 @@ read or a PING behind it may be ready at once. So what a session has been promis
 belongs to one batch and fills when that batch is applied, or belongs to none and is ready. Replies leave when no
 unfilled segment stands before them. Most of the time there is no segment at all and replies go straight to `out`.
 
+Most sessions are *plain*: nothing about them needs a look before a command is executed. `Session.plain` is a field,
+since every command reads it, and so are the facts that it follows from. Only the session's own methods change those
+facts (`tests/test_owners.py`), and each keeps `plain` true to them.
+
 Invariants (`check`): a session that is `plain` has no state that any command would have to look at; `segments` never
 begins with a ready one.
 
@@ -239,11 +243,12 @@ class Session:
         self.killed = False
         self.closed = False
         self.plain = True
-        """Whether commands may take the short road once they are looked at: nothing below is in force."""
+        """Whether commands may take the short road once they are looked at."""
 
-    def refresh_plain(self) -> None:
-        """Recompute `plain`; to be called after any change of what it depends on."""
-        self.plain = (
+    # The facts that `plain` follows from.
+
+    def _is_plain(self) -> bool:
+        return (
             self.authenticated
             and self.multi is None
             and self.reply_mode is ReplyMode.ON
@@ -253,6 +258,64 @@ class Session:
             and not self.closed
             and not self.is_surplus
         )
+
+    def set_authenticated(self, authenticated: bool) -> None:
+        """Let the client call all commands, or only those that authenticate it. Its parser's limits follow."""
+        self.authenticated = self.parser.authenticated = authenticated
+        self.plain = self._is_plain()
+
+    def set_protocol(self, protocol: int) -> None:
+        """Encode replies in this version of RESP from now on."""
+        self.protocol = protocol
+        self.plain = self._is_plain()
+
+    def set_reply_mode(self, mode: ReplyMode) -> None:
+        """Say which of the next commands are answered."""
+        self.reply_mode = mode
+        self.plain = self._is_plain()
+
+    def set_monitor(self, monitor: bool) -> None:
+        """Note whether the client is shown all commands (`Observer.add_monitor`)."""
+        self.monitor = monitor
+        self.plain = self._is_plain()
+
+    def set_subscriptions(self, subscriptions: Subscriptions | None) -> None:
+        """Note what the client listens to; None for nothing."""
+        self.subscriptions = subscriptions
+        self.plain = self._is_plain()
+
+    def begin_multi(self, queued: list[tuple[Command, list[bytes]]]) -> None:
+        """Open a transaction in which these commands are queued already."""
+        self.multi = queued
+        self.plain = False
+
+    def end_multi(self) -> None:
+        """Leave the transaction, if one is open."""
+        self.multi = None
+        self.multi_failed = False
+        self.plain = self._is_plain()
+
+    def mark_surplus(self) -> None:
+        """Note that the client was let in beyond `maxclients`."""
+        self.is_surplus = True
+        self.plain = False
+
+    def close_when_answered(self) -> None:
+        """Execute no further command, and have the connection closed once the earlier ones are answered."""
+        self.close_after_reply = True
+        self.plain = False
+
+    def cut_off(self) -> None:
+        """Execute no further command, and have the connection closed without waiting for replies."""
+        self.killed = True
+        self.close_when_answered()
+
+    def mark_closed(self) -> None:
+        """Note that the connection is gone (`Desk.close`)."""
+        self.closed = True
+        self.plain = False
+
+    # Commands and replies.
 
     def queue(self, command: Command, argv: list[bytes]) -> None:
         """Put a command into the open transaction."""
@@ -314,8 +377,7 @@ class Session:
         if self.reply_mode is ReplyMode.ON:
             self.answer(reply)
         elif self.reply_mode is ReplyMode.SKIP_NEXT:
-            self.reply_mode = ReplyMode.ON
-            self.refresh_plain()
+            self.set_reply_mode(ReplyMode.ON)
 
     def taker_of(self, batch: Batch) -> Segment:
         """The segment that gets the reply of the present command when `batch` is applied. It leads nowhere when the
@@ -324,8 +386,7 @@ class Session:
         if self.reply_mode is ReplyMode.ON:
             return segment
         if self.reply_mode is ReplyMode.SKIP_NEXT:
-            self.reply_mode = ReplyMode.ON
-            self.refresh_plain()
+            self.set_reply_mode(ReplyMode.ON)
         return Segment(self, batch)  # nobody reads what it gets, but SLOWLOG knows by it who has asked
 
     def answer(self, reply: Any) -> None:
@@ -348,8 +409,7 @@ class Session:
         if self.close_after_reply or self.backlog or self.blocked is not None:
             return
         self.answer(CommandError(f"ERR {self.parser.error}"))
-        self.close_after_reply = True
-        self.refresh_plain()
+        self.close_when_answered()
 
     def drain(self) -> None:
         """Move what is ready to `out`."""
@@ -370,7 +430,5 @@ class Session:
 
     def check(self) -> None:
         """Assert the invariants."""
-        plain = self.plain
-        self.refresh_plain()
-        assert plain == self.plain
+        assert self.plain == self._is_plain()
         assert not self.segments or self.segments[0].batch is not None

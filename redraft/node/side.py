@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 SHARED = (
     "busy", "carrier", "channels", "clock", "cluster", "copier", "desk", "disk_watch", "door", "founding", "front",
     "incoming", "input", "jobs", "loading", "members", "membership", "memory", "now_ms", "observer", "often", "pause",
-    "peers", "placing", "plain", "process", "random", "receive", "refuses_writes", "resting", "run_id",
+    "peers", "placing", "plain", "process", "random", "receive", "resting", "run_id",
     "seen_scripts", "settings", "shutdown_requested", "slices", "slot_map", "started_ns", "statistics", "steady_ms",
     "table", "turns",
 )  # fmt: skip
@@ -114,12 +114,22 @@ class Side(Parts):
 
     # What all sides share.
 
-    def refresh_plain(self) -> None:
-        """Recompute `plain`; to be called after any change of what it depends on."""
+    def is_plain(self) -> bool:
+        """Whether the node's state lets commands take the short road. `plain` holds the answer for them."""
         node = self.whole
-        plain = not (node.loading or node.observer.monitors or node.pause.in_force or node.refuses_writes is not None)
-        for side in node.sides:
+        return not (node.loading or node.observer.monitors or node.pause.in_force)
+
+    def on_mode_changed(self) -> None:
+        """The node has loaded, or a pause or a monitor has come or gone. `Pause` and `Observer` call this."""
+        plain = self.is_plain()
+        for side in self.sides:
             side.plain = plain
+
+    def end_loading(self) -> None:
+        """This side has its data, and takes commands from now on."""
+        self.loading = False
+        if self is self.whole:
+            self.on_mode_changed()
 
     def follow_slots(self) -> None:
         """The config table or a local shard's slots have changed: update the routing."""

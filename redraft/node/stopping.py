@@ -94,8 +94,7 @@ class Stopping:
         if owed and now_ns < self._answer_until_ns:
             return False
         for session in owed:
-            session.close_after_reply = True  # what it has sent behind that is not begun any more
-            session.refresh_plain()
+            session.close_when_answered()  # what it has sent behind that is not begun any more
         for side in self._sides if owed else ():
             for part in (side.replica, side.blocking, side.forwarding):
                 part.give_up()

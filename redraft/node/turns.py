@@ -161,8 +161,7 @@ class Turns:
             self._often.warning(
                 log, session.host, "client %s is closed: %d bytes of its commands wait", session.address, size
             )
-            session.killed = session.close_after_reply = True
-            session.refresh_plain()
+            session.cut_off()
             self._desk.outgoing[session] = None
 
     def feed(self, session: Session, data: bytes) -> None:

@@ -87,9 +87,8 @@ def _look_again(node: Host, session: Session, pieces: list[_Piece]) -> bool:
         queued = [(step.command, step.argv) for step in transaction.steps if step.command is not None]
         if len(queued) < len(transaction.steps):
             return False  # some of it is done already
-        session.multi = queued
+        session.begin_multi(queued)
         session.watch_dirty = bool(transaction.watched)  # nobody has watched these keys since
-        session.refresh_plain()
     session.segments.clear()
     session.backlog.extendleft(reversed(argvs))
     node.desk.woken[session] = None

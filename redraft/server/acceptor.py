@@ -86,8 +86,7 @@ class Acceptor:
     def adopt(self, sock: socket.socket, name: str) -> None:
         """Serve one end of a pair of sockets: something in this process is a client of the node, and of no other."""
         session = self._node.open_session(name, name, unix=True)
-        session.authenticated = session.parser.authenticated = True
-        session.refresh_plain()
+        session.set_authenticated(True)
         session.redirect = "proxy"
         session.transport = connection = Connection(sock, session)
         self._connections[connection.fd] = connection

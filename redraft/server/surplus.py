@@ -31,8 +31,7 @@ class Surplus:
 
     def add(self, connection: Connection) -> None:
         """One more has come in."""
-        connection.session.is_surplus = True
-        connection.session.refresh_plain()
+        connection.session.mark_surplus()
         self._until_ns[connection] = self._node.clock.monotonic_ns() + PATIENCE_NS
 
     def overdue(self) -> list[Connection]:

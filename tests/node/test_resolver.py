@@ -63,5 +63,5 @@ def test_clients_that_look_for_the_leader_themselves_are_told_where_it_is() -> N
 
 def test_nothing_becomes_of_what_stands_behind_the_end_of_a_session(fleet: Fleet) -> None:
     client = fleet[1].connect()
-    client.session.close_after_reply = True
+    client.session.close_when_answered()
     assert fleet[1].node.resolver.resolve(client.session, [b"PING"], None).where is Where.IGNORED

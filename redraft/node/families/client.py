@@ -163,14 +163,13 @@ def _kill(context: SessionContext, victims: list[Session]) -> None:
     """Have sessions closed: the one that asks after its reply, the others at once."""
     for session in victims:
         if session is context.session:
-            session.close_after_reply = True
+            session.close_when_answered()
         elif any(side.forwarding.is_waiting_elsewhere(session) for side in context.node.sides):
             # Its command ends first: the reply may hold an element that would be lost with the connection.
             context.node.desk.end_wait(session)
-            session.close_after_reply = True
+            session.close_when_answered()
         else:
             session.killed = True
-        session.refresh_plain()
         context.node.desk.outgoing[session] = None
 
 
@@ -211,15 +210,14 @@ def client_reply(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session
     mode = argv[2].lower()
     if mode == b"on":
-        session.reply_mode = ReplyMode.ON
+        session.set_reply_mode(ReplyMode.ON)
     elif mode == b"off":
-        session.reply_mode = ReplyMode.OFF
+        session.set_reply_mode(ReplyMode.OFF)
     elif mode == b"skip":
         if session.reply_mode is not ReplyMode.OFF:
-            session.reply_mode = ReplyMode.SKIP_NEXT
+            session.set_reply_mode(ReplyMode.SKIP_NEXT)
     else:
         raise CommandError(errors.SYNTAX)
-    session.refresh_plain()
     return OK if mode == b"on" else NO_REPLY
 
 

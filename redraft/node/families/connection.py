@@ -62,8 +62,7 @@ def select(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def quit_(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session
-    session.close_after_reply = True
-    session.refresh_plain()
+    session.close_when_answered()
     context.node.desk.outgoing[session] = None  # also when it wants no reply
     return OK
 
@@ -93,10 +92,7 @@ def _authenticate(context: SessionContext, argv: list[bytes], user: bytes, passw
         shown = describe(context.session, node.steady_ms).rstrip("\n")
         node.observer.access_log.add(Refusal("auth", where, name, user, shown, node.steady_ms))
         raise
-    session = context.session
-    session.authenticated = True
-    session.parser.authenticated = True
-    session.refresh_plain()
+    context.session.set_authenticated(True)
 
 
 def _passwords_of_hello(argv: list[bytes]) -> Iterator[int]:
@@ -122,8 +118,7 @@ def hello(context: SessionContext, argv: list[bytes]) -> Any:
     check_is_in(session)
     if asked.name is not None:
         session.name = checked_name(asked.name)
-    session.protocol = asked.protocol
-    session.refresh_plain()
+    session.set_protocol(asked.protocol)
     return Map(
         [
             (b"server", b"redis"),
@@ -144,23 +139,18 @@ def hello(context: SessionContext, argv: list[bytes]) -> Any:
 def reset(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session
     node = context.node
-    session.multi = None
-    session.multi_failed = False
+    session.end_multi()
     if not node.loading:
         node.unwatch(session)
-    if node.observer.monitors.pop(session.id, None) is not None:
-        session.monitor = False
-        node.refresh_plain()
+    node.observer.remove_monitor(session)
     node.channels.forget(session)
     session.database = 0
-    session.protocol = 2
+    session.set_protocol(2)
     session.reads_stale = False
     session.on_unknown_outcome = session.redirect = ""
     session.name = b""
     session.flags.clear()
     is_answered = session.reply_mode is not ReplyMode.SKIP_NEXT
-    session.reply_mode = ReplyMode.ON
-    session.authenticated = not node.settings.requirepass
-    session.parser.authenticated = session.authenticated
-    session.refresh_plain()
+    session.set_reply_mode(ReplyMode.ON)
+    session.set_authenticated(not node.settings.requirepass)
     return Status(b"RESET") if is_answered else NO_REPLY

@@ -127,10 +127,7 @@ def monitor(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError("ERR MONITOR isn't allowed for DENY BLOCKING client")
     if session.monitor:
         return NO_REPLY
-    session.monitor = True
-    session.refresh_plain()
-    context.node.observer.monitors[session.id] = session
-    context.node.refresh_plain()
+    context.node.observer.add_monitor(session)
     return OK
 
 

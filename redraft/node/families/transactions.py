@@ -27,9 +27,7 @@ def multi(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session
     if session.multi is not None:
         raise CommandError(errors.NESTED_MULTI)
-    session.multi = []
-    session.multi_failed = False
-    session.refresh_plain()
+    session.begin_multi([])
     return OK
 
 
@@ -59,10 +57,8 @@ def discard(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session
     if session.multi is None:
         raise CommandError(errors.DISCARD_WITHOUT_MULTI)
-    session.multi = None
-    session.multi_failed = False
+    session.end_multi()
     context.node.unwatch(session)
-    session.refresh_plain()
     return OK
 
 
