@@ -75,3 +75,7 @@ def test_a_node_hears_from_the_owners_of_what_makes_it_plain() -> None:
     """`composition` hands `on_mode_changed` to the pause and the observer."""
     assert files_with("on_mode_changed") == {"node/side.py", "node/composition.py"}
     assert files_with(r"monitors(\[|\.(pop|clear|update|setdefault))") == {"node/observer.py"}
+
+
+def test_only_who_looks_at_the_lease_or_asks_for_a_read_index_makes_a_permission() -> None:
+    assert files_with(r"(?<!class )\bPermission\(") == {"node/leadership.py", "node/reads.py"}

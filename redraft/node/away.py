@@ -85,7 +85,7 @@ class Away:
                 session.backlog.extend(commands[position:])
                 turns.rest(session)
                 return
-            found = node.resolver.resolve(session, argv, None)
+            found = node.resolver.resolve(session, argv, may_serve=False)
             command = found.command
             waits = command is not None and found.where in _MAY_WAIT and may_wait(command, argv)
             if gathered.commands and (waits or found.where not in JOINS[where]):

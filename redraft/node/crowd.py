@@ -10,11 +10,13 @@ Invariant (`check`): a session that waits here is blocked, and waits here once.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import chain
+from operator import attrgetter
 from typing import TYPE_CHECKING, Protocol
 
 from redraft.commands.command import Command
 from redraft.node.desk import HELD, Desk
-from redraft.node.permission import Permission
+from redraft.node.permission import OutdatedPermissionError, Permission
 from redraft.node.session import Session
 from redraft.resp.encoder import encode_each
 
@@ -27,6 +29,7 @@ Reading = tuple[Session, list[list[bytes]], Command | None]
 """What a session has sent; and the command that all of it calls, where that is known."""
 Kind = tuple[Command, int, int]
 """What is executed in one go: a command, the database and the protocol."""
+_ARRIVAL = attrgetter("arrival")
 
 
 class Alone(Protocol):
@@ -74,16 +77,16 @@ class Crowd:
         gathered, self.gathered = self.gathered, {}
         node.desk.is_crowded = False
         permission = node.leadership.permission()
-        together = permission is not None and node.plain
         for kind, alike in gathered.items():
-            node.reads.execute_alone(self._execute_kind(kind, alike) if together else alike, permission)
+            left = self._execute_kind(kind, alike, permission) if permission is not None and node.plain else alike
+            node.reads.execute_alone(left, permission)
 
     def give_up(self) -> list[Reading]:
         """Remove and return the gathered reads, since their slots may have left this shard."""
         gathered, self.gathered = self.gathered, {}
         return [each for alike in gathered.values() for each in alike]
 
-    def execute_alike(self, reads: Iterable[Reading]) -> list[Reading]:
+    def execute_alike(self, reads: Iterable[Reading], permission: Permission) -> list[Reading]:
         """Execute reads, each kind in one go. Returns those that must be executed separately."""
         left: list[Reading] = []
         kinds: dict[Kind, list[Reading]] = {}
@@ -94,23 +97,29 @@ class Crowd:
             else:
                 kinds.setdefault((command, session.database, session.protocol), []).append(reading)
         for kind, alike in kinds.items():
-            left += self._execute_kind(kind, alike)
+            left += self._execute_kind(kind, alike, permission)
         return left
 
-    def _execute_kind(self, kind: Kind, alike: list[Reading]) -> list[Reading]:
-        """Execute the reads of one kind from many sessions. Returns those that cannot be executed together."""
+    def _execute_kind(self, kind: Kind, alike: list[Reading], permission: Permission) -> list[Reading]:
+        """Execute the reads of one kind from many sessions. Returns those that cannot be executed together. Raises
+        OutdatedPermissionError."""
         command, database, protocol = kind
         shard, answer = self._node.shard, self._node.desk.answer
         left = [each for each in alike if not each[0].plain or each[0].segments]
         if left:
             alike = [each for each in alike if each[0].plain and not each[0].segments]
-        takers = [(session, len(commands)) for session, commands, _ in alike]
-        argvs = [argv for _, commands, _ in alike for argv in commands]
-        if not argvs or shard.present.finds_due(command, argvs, database):
+            if not alike:
+                return left
+        sessions, runs, _ = zip(*alike, strict=True)
+        if permission.as_of < (arrival := max(map(_ARRIVAL, sessions))):
+            raise OutdatedPermissionError(permission, arrival)
+        argvs = list(chain.from_iterable(runs))
+        if shard.present.finds_due(command, argvs, database):
             return left + alike
+        takers = list(zip(sessions, map(len, runs), strict=True))
         replies = encode_each(shard.read_for(takers, command, argvs, database), protocol)
         if len(replies) == len(takers):
-            for (session, _), reply in zip(takers, replies, strict=True):
+            for session, reply in zip(sessions, replies, strict=True):
                 answer(session, reply)
             return left
         position = 0

@@ -11,8 +11,8 @@ set as long as it is blocked.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from itertools import islice
+from collections.abc import Callable, Iterator
+from itertools import count, islice
 from typing import Any
 
 from redraft.clock import Clock
@@ -55,6 +55,8 @@ class Desk:
         """Sessions that are not blocked any more, and are to go on, in order."""
         self.is_crowded = False
         """Whether many clients have sent something at once: then it pays to look whether they ask alike."""
+        self.moments: Iterator[int] = count(1)
+        """Numbers that tell in which order bytes came in and permissions were made (`permission`)."""
         self._next_id = 1
 
     def open(self, address: str, local_address: str, *, unix: bool = False) -> Session:

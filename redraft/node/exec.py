@@ -19,7 +19,7 @@ from redraft.keyspace.waiters import Place
 from redraft.node.channels import Channels, kind_of
 from redraft.node.forwarded import ForwardedRequest, Forwards
 from redraft.node.observer import Observer
-from redraft.node.permission import Permission, stale
+from redraft.node.permission import OutdatedPermissionError, Permission
 from redraft.node.resolver import Resolver, Where
 from redraft.node.session import NO_REPLY, Session
 from redraft.node.split import Queued, Split
@@ -77,7 +77,9 @@ class Exec:
 
     def execute(self, session: Session, permission: Permission | None) -> Any:
         """EXEC: make a transaction of what the session queued. Returns its reply, or NO_REPLY when a batch will bring
-        it."""
+        it. Raises OutdatedPermissionError."""
+        if permission is not None and permission.as_of < session.arrival:
+            raise OutdatedPermissionError(permission, session.arrival)
         host = self._host
         queued = session.multi
         if queued is None:
@@ -92,7 +94,7 @@ class Exec:
         if failed or spoiled:
             host.unwatch(session)
             return CommandError(errors.EXEC_ABORT) if failed else NIL_ARRAY
-        where, _, moved = host.resolver.resolve_queue(session, queued, permission)
+        where, _, moved = host.resolver.resolve_queue(session, queued, may_serve=permission is not None)
         if where is Where.LEADER:
             self._pass_on(session, queued)
             return NO_REPLY
@@ -102,10 +104,10 @@ class Exec:
             return moved
         if where is Where.OWN_DATA:
             with host.shard.present.as_of(host.state_ms):
-                return self._execute_here(session, queued, stale(host.state_ms))
+                return self._execute_here(session, queued)
         if watched and host.shard.batch.tried and any(_comes_first(command) for command, _ in queued):
             return NIL_ARRAY  # these would be executed whatever becomes of the others
-        return self._execute_here(session, queued, permission, watched, until_ms)
+        return self._execute_here(session, queued, watched, until_ms)
 
     def _pass_on(self, session: Session, queued: Queued) -> None:
         """Have the leader execute what of a transaction needs data."""
@@ -131,19 +133,18 @@ class Exec:
             elif position in split.sent_along:
                 replies.append(self._host.channels.audience(kind_of(command), argv[1]))
             else:
-                replies.append(self._step_reply(session, command, argv, None))
+                replies.append(self._step_reply(session, command, argv))
         return replies
 
-    def _step_reply(self, session: Session, command: Command, argv: list[bytes], permission: Permission | None) -> Any:
+    def _step_reply(self, session: Session, command: Command, argv: list[bytes]) -> Any:
         """Run a session command that is a step of a transaction. Returns its reply."""
-        reply = self._router.session_reply(session, command, argv, permission, in_transaction=True)
+        reply = self._router.session_reply(session, command, argv, None, in_transaction=True)
         return None if reply is NO_REPLY else reply
 
     def _execute_here(
         self,
         session: Session,
         queued: Queued,
-        permission: Permission | None,
         watched: Sequence[Place] = (),
         until_ms: int = NEVER_MS,
     ) -> Any:
@@ -153,7 +154,7 @@ class Exec:
             if command.kind is not Kind.SESSION:
                 steps.append(TransactionStep(command, argv, session.database))
             else:
-                answer = partial(self._step_reply, session, command, argv, permission)
+                answer = partial(self._step_reply, session, command, argv)
                 if IN_PLACE not in command.traits:
                     reply = answer()
                     answer = partial(_same, reply)

@@ -39,7 +39,7 @@ from redraft.node.forwarded import NOBODY, ForwardedRequest, Share
 from redraft.node.frames import FrameError
 from redraft.node.hanging_up import NO_LEADER
 from redraft.node.peers import Answer, Interrupt, Request
-from redraft.node.permission import INDEX, Permission
+from redraft.node.permission import Permission
 from redraft.node.session import NO_REPLY, Blocked, Session
 from redraft.node.split import AGAIN, Split
 from redraft.raft.ready import ReadState
@@ -107,8 +107,6 @@ class Host(Protocol):
 
     @property
     def id(self) -> NodeId: ...
-
-    def monotonic_ms(self) -> int: ...
 
 
 class Forwarding:
@@ -287,27 +285,26 @@ class Forwarding:
         """This node leads and has no lease: what is held is executed once a majority says that it still leads."""
         asking = [request for request in self.held.values() if not request.round]
         if asking:
-            context = self._node.reads.new_context()
+            context = self._node.reads.ask_majority()
             for request in asking:
                 request.round = context
-            self._node.shard.raft.read_index([context], self._node.monotonic_ms())
 
     def on_read_indexes(self, reads: Iterable[ReadState]) -> None:
         """Read indexes have come back, or more was applied: execute what waited for them."""
         node = self._node
         self._granted.extend(reads)
         while self._granted and self._granted[0].index <= node.shard.applied.index:
-            context = self._granted.popleft().context
-            for request in [each for each in self.held.values() if each.round == context]:
-                leading = node.shard.raft.leader
-                if leading is None or node.leadership.hands_over():
+            read = self._granted.popleft()
+            permission = node.reads.maybe_permission(read)
+            for request in [each for each in self.held.values() if each.round == read.context]:
+                if permission is None or node.shard.raft.leader is None or node.leadership.hands_over():
                     # One of those before it has this node hand over: the successor gets it.
                     request.round = 0
                     continue
                 if self._relies_on_what_is_lost(request, node.id):
                     self._abort(request)
                     continue
-                self._execute_here(request, INDEX)
+                self._execute_here(request, permission)
 
     def on_leadership_lost(self) -> None:
         """Read indexes that were asked for do not come any more."""

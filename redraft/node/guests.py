@@ -125,6 +125,7 @@ class Guests:
         packed, guest.parser.packed = guest.parser.packed, None
         if guest.parser.error is not None or not guest.parser.idle() or not commands:
             raise FrameError("a request that does not hold commands")
+        guest.arrival = next(node.desk.moments)
         guest.map_version = node.slot_map.version
         guest.database = request.database
         if guest.protocol != request.protocol:

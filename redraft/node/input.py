@@ -1,7 +1,7 @@
 """What clients send: from their bytes to the router.
 
-A permission to read is made when bytes have come and before they are looked at (`permission`). What an ordinary read
-from a socket brings is parsed at once; more than that a piece at a time (`turns`).
+Bytes get their moment when they come in, and a permission to read is made after that (`permission`). What an ordinary
+read from a socket brings is parsed at once; more than that a piece at a time (`turns`).
 """
 
 from __future__ import annotations
@@ -60,6 +60,10 @@ class Input:
             node.incoming.receive(session, session.link, data)
             return
         node.idle_ticks = 0
+        if session.blocked is None:
+            session.arrival = next(node.desk.moments)
+        else:
+            session.backlog_arrival = next(node.desk.moments)
         if len(data) > turns.SMALL_CHUNK_BYTES or session.unread:
             node.turns.feed(session, data)
         else:  # As `parse` does it, flat, since nearly all input comes this way.

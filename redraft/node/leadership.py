@@ -20,7 +20,7 @@ from msgspec import structs
 from redraft.ids import NO_NODE, NodeId, Term
 from redraft.levels import STREAM_NODES
 from redraft.node.lead_changes import LeadChanges
-from redraft.node.permission import LEADER, Permission
+from redraft.node.permission import ALWAYS, Permission, Right
 from redraft.node.timers import Timer
 from redraft.raft.errors import RaftError
 from redraft.raft.progress import ProgressState
@@ -38,6 +38,9 @@ if TYPE_CHECKING:
     from redraft.shard.shard import Shard
 
 log = logging.getLogger("redraft.node")
+
+_LEADER = Right.LEADER  # to look a member up takes as long as a call
+_ALONE = Permission(_LEADER, ALWAYS)
 
 FOREVER_NS = 1 << 62
 CLOCK_NS = 1_000_000
@@ -95,8 +98,8 @@ class Leadership:
         self._node = node
         self.lease_until_ns = 0
         """Monotonic; FOREVER_NS for a node that is alone."""
-        self._clock_ns = 0
-        """When the time by which reads hide keys was last set."""
+        self._clock_due_ns = CLOCK_NS
+        """When the time by which reads hide keys must be set again."""
         self.standing: Permission | None = None
         """The permission of a node that is alone: it always has one, since nobody else can lead."""
         self._led = (NO_NODE, Term(0))
@@ -132,7 +135,7 @@ class Leadership:
         self.lease_until_ns = FOREVER_NS if alone else raft.lease_until_ms * 1_000_000
         if serves and not alone:
             serves = node.clock.monotonic_ns() < self.lease_until_ns
-        self.standing = LEADER if serves and alone else None
+        self.standing = _ALONE if serves and alone else None
         if serves != node.serves:
             node.serves = serves
             if serves:
@@ -144,13 +147,14 @@ class Leadership:
         node = self._node
         if not node.serves:
             return None
+        moment = next(node.desk.moments)
         now_ns = node.clock.monotonic_ns()
         if now_ns >= self.lease_until_ns:
             self.follow()
-        if now_ns - self._clock_ns >= CLOCK_NS:
-            self._clock_ns = now_ns
+        if now_ns >= self._clock_due_ns:
+            self._clock_due_ns = now_ns + CLOCK_NS
             node.shard.present.set_clock(node.clocks.now_ns(now_ns) // 1_000_000)
-        return LEADER if node.serves else None
+        return Permission(_LEADER, moment) if node.serves else None
 
     def is_lost(self) -> bool:
         """Whether this node has lost leadership and `on_lost` has not been called yet."""

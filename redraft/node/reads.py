@@ -33,7 +33,7 @@ from redraft.node.crowd import Crowd, Reading
 from redraft.node.desk import Desk
 from redraft.node.forwarded import ForwardedRequest, Forwards
 from redraft.node.peers import ReadIndex
-from redraft.node.permission import INDEX, Permission, stale
+from redraft.node.permission import ALWAYS, Permission, Right
 from redraft.node.session import NO_REPLY, Blocked, Session
 from redraft.raft.messages import AnyMessage, Append, Heartbeat
 from redraft.raft.ready import ReadState
@@ -52,6 +52,7 @@ if TYPE_CHECKING:
 
 PATIENCE_TICKS = 3
 """Raft ticks after which waiting reads are passed on."""
+_STALE = Permission(Right.STALE, ALWAYS)
 
 
 class Grants(Protocol):
@@ -95,11 +96,13 @@ class Host(Protocol):
 class Round:
     """Reads that wait for one index."""
 
-    __slots__ = ("index", "leader", "number", "reads", "ticks", "time_ms")
+    __slots__ = ("as_of", "index", "leader", "number", "reads", "ticks", "time_ms")
 
-    def __init__(self, number: int, reads: list[Reading]) -> None:
+    def __init__(self, number: int, reads: list[Reading], as_of: int) -> None:
         self.number = number
         self.reads = reads
+        self.as_of = as_of
+        """The moment at which the index was asked for."""
         self.leader = NO_NODE
         """The node that was asked."""
         self.index: Index | None = None
@@ -122,6 +125,8 @@ class Reads:
         self._next_number = 1
         self._asking: dict[int, tuple[NodeId, int]] = {}
         """Which node has asked this one, which leads, and under what number, by the read index's context."""
+        self._own_questions: dict[int, int] = {}
+        """The moment at which this node, which leads, has asked a majority for its own sessions, by the context."""
         self._next_context = 1
         self._last_heard_ns = 0
         self._leader_commit = Index(0)
@@ -166,7 +171,7 @@ class Reads:
         self._node.peers.ask_read_index(asked.leader, group, asked.number, self._node.slot_map.epoch_of(group))
 
     def _new_round(self, reads: list[Reading]) -> Round:
-        found = self._rounds[self._next_number] = Round(self._next_number, reads)
+        found = self._rounds[self._next_number] = Round(self._next_number, reads, next(self._node.desk.moments))
         self._next_number += 1
         return found
 
@@ -189,14 +194,17 @@ class Reads:
         applied = self._node.shard.applied.index
         for found in [each for each in self._rounds.values() if each.index is not None and each.index <= applied]:
             del self._rounds[found.number]
-            self._execute(found.reads, found.time_ms)
+            if found.time_ms is None:
+                self.execute_alone(found.reads, _STALE)
+            else:
+                self._execute(found.reads, found.time_ms, Permission(Right.INDEX, found.as_of))
 
     def read_now(self, session: Session, commands: list[list[bytes]]) -> None:
         """Execute reads from what is here, once this session's own writes are."""
         shard = self._node.shard
         write_index = session.written.get(shard.group, 0)
         if write_index <= shard.applied.index:
-            self._execute([(session, commands, None)], None)
+            self.execute_alone([(session, commands, None)], _STALE)
             return
         Desk.hold(session)
         found = self._new_round([(session, commands, None)])
@@ -206,14 +214,11 @@ class Reads:
             # The leader reports its commit index as soon as it is asked.
             node.peers.ask_read_index(node.shard.raft.leader_id, node.shard.group, found.number)
 
-    def _execute(self, reads: list[Reading], time_ms: int | None) -> None:
+    def _execute(self, reads: list[Reading], time_ms: int, permission: Permission) -> None:
         node = self._node
-        if time_ms is None:
-            self.execute_alone(reads, stale(node.state_ms))
-            return
         node.shard.present.set_clock(node.state_ms if node.serves else time_ms)
         if node.plain:
-            reads = node.crowd.execute_alike(reads)
+            reads = node.crowd.execute_alike(reads, permission)
         if not node.serves:
             present: list[Reading] = []
             for reading in reads:
@@ -223,7 +228,7 @@ class Reads:
                 else:
                     present.append(reading)
             reads = present
-        self.execute_alone(reads, INDEX)
+        self.execute_alone(reads, permission)
 
     def execute_alone(self, reads: list[Reading], permission: Permission | None) -> None:
         """Execute what each session has sent as the router does it."""
@@ -235,7 +240,11 @@ class Reads:
             waited = session.blocked is not None
             later = node.desk.set_backlog_aside(session)
             node.turns.begin()
-            node.router.route(session, commands, None, permission)
+            if permission is _STALE:  # keys expire by a clock that does not stand still with the state's
+                with node.shard.present.as_of(node.state_ms):
+                    node.router.route(session, commands, None, permission)
+            else:
+                node.router.route(session, commands, None, permission)
             if waited:  # else whoever is looking at what it has sent goes on
                 resumed.append((session, later))
         for session, later in resumed:
@@ -266,7 +275,7 @@ class Reads:
             if self._node.table.lookup_forwarded(commands[0]).needs_leader:
                 self._forward(session, commands, waits_here=True)
             else:  # it tells of this node
-                self._execute([(session, commands, None)], None)
+                self.execute_alone([(session, commands, None)], _STALE)
 
     def _forward(self, session: Session, commands: list[list[bytes]], *, waits_here: bool) -> None:
         request = ForwardedRequest(session, commands)
@@ -294,9 +303,24 @@ class Reads:
             self._drop(found)
         self._asking = {context: asked for context, asked in self._asking.items() if asked[0] != peer}
 
+    # A leader without a lease.
+
+    def ask_majority(self) -> int:
+        """Request a read index for what has come in by now. Returns the context with which it will come back."""
+        context = self._new_context()
+        self._own_questions[context] = next(self._node.desk.moments)
+        self._node.shard.raft.read_index([context], self._node.monotonic_ms())
+        return context
+
+    def maybe_permission(self, read: ReadState) -> Permission | None:
+        """The permission that an applied read index of `ask_majority` gives; None if the lead was lost meanwhile."""
+        assert read.index <= self._node.shard.applied.index
+        as_of = self._own_questions.pop(read.context, None)
+        return None if as_of is None else Permission(Right.INDEX, as_of)
+
     # What others ask.
 
-    def new_context(self) -> int:
+    def _new_context(self) -> int:
         """A context number that no other read index request has used."""
         self._next_context += 1
         return self._next_context
@@ -309,7 +333,7 @@ class Reads:
         elif node.leadership.permission() is not None:  # `serves` may be of before a rest
             self._answer(sender, number, node.shard.raft.commit_index)
         elif node.shard.raft.leader is not None:
-            context = self.new_context()
+            context = self._new_context()
             self._asking[context] = (sender, number)
             node.shard.raft.read_index([context], node.monotonic_ms())
         else:
@@ -339,6 +363,7 @@ class Reads:
             refusal = ReadIndex(number, refused=True, group=self._node.shard.group)
             self._node.peers.send_read_index(sender, refusal)
         self._asking.clear()
+        self._own_questions.clear()
 
     # How far behind this node is.
 

@@ -35,7 +35,6 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.traits import AFTER_REPLIES, AWAITS_LEADER, EXECUTES_QUEUE, IN_PLACE, TELLS_OF_DATA
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
-from redraft.node.permission import Permission
 from redraft.node.session import Session
 from redraft.node.slot_map import slots_by_log
 from redraft.node.split import Queued
@@ -130,8 +129,8 @@ class Resolver:
     def __init__(self, node: Host) -> None:
         self._node = node
 
-    def resolve(self, session: Session, argv: list[bytes], permission: Permission | None) -> Resolved:
-        """What becomes of a command of a session. `permission` is by what right this node may serve data."""
+    def resolve(self, session: Session, argv: list[bytes], *, may_serve: bool) -> Resolved:
+        """What becomes of a command of a session. `may_serve`: this node has a permission to serve data."""
         node = self._node
         if session.close_after_reply or session.closed:
             return IGNORED
@@ -152,7 +151,7 @@ class Resolver:
             return LATER
         if session.segments and walk_ns(node.shard.keyspace, session, command, argv) >= LOOK_NS:
             return LATER
-        if permission is not None or node.loading:
+        if may_serve or node.loading:
             return Resolved(Where.HERE, command)
         return self._without_permission(session, command, argv)
 
@@ -220,9 +219,9 @@ class Resolver:
         """Whether a command is a script that runs here while others are refused for want of a leader."""
         return self._node.forwarding.is_in_vain and self._node.scripts.allows_stale(command, argv)
 
-    def resolve_queue(self, session: Session, queued: Queued, permission: Permission | None) -> Resolved:
+    def resolve_queue(self, session: Session, queued: Queued, *, may_serve: bool) -> Resolved:
         """Like `resolve`, for a whole transaction at its EXEC."""
-        if permission is not None:
+        if may_serve:
             return Resolved(Where.HERE)
         needy = [(command, argv) for command, argv in queued if command.needs_leader]
         if not needy and not session.watches_remotely:

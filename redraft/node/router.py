@@ -25,7 +25,7 @@ from redraft.commands import errors
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, ONLY_ANSWERS
 from redraft.errors import CommandError
-from redraft.node.permission import LEADER, Permission
+from redraft.node.permission import OutdatedPermissionError, Permission, Right
 from redraft.node.resolver import HTTP, Resolved, Where
 from redraft.node.session import NO_REPLY, ReplyMode, Session
 from redraft.node.turns import walk_ns
@@ -58,6 +58,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("redraft.node")
 
 READ, WRITE = Kind.DATA_READ, Kind.DATA_WRITE  # to look a member up takes as long as a call
+LEADER = Right.LEADER
 
 READS_PER_LOOK = 64
 """How many replies are made between two looks at how much a client is owed."""
@@ -156,8 +157,8 @@ class Router:
     ) -> None:
         """Look at commands that the session sent, in order; what cannot be looked at yet goes to its backlog.
 
-        `packed` is what `entry.pack` would make of all of them, where that is known already. `permission` was made
-        after they were read; without one, what needs data is the leader's to execute.
+        `packed` is what `entry.pack` would make of all of them, where that is known already. Without a
+        `permission`, what needs data is the leader's to execute. Raises OutdatedPermissionError.
         """
         if session.backlog or session.blocked is not None:
             session.backlog.extend(commands)
@@ -167,10 +168,8 @@ class Router:
             node.stir()
             node.away.route(session, commands, packed)
             return
-        if permission.as_of_ms:
-            with node.shard.present.as_of(permission.as_of_ms):
-                self.route(session, commands, packed, Permission(permission.right))
-            return
+        if permission.as_of < session.arrival:
+            raise OutdatedPermissionError(permission, session.arrival)
         if session.plain and node.plain and self._route_run(session, commands, packed, permission):
             return
         node.stir()
@@ -208,7 +207,7 @@ class Router:
                         if node.watches.watchers:
                             node.watches.on_batched(command, argv, session.database, batch)
                         continue
-            found = node.resolver.resolve(session, argv, permission)
+            found = node.resolver.resolve(session, argv, may_serve=True)
             if not self.act(session, found, argv, permission):
                 session.backlog.extend(commands[position - 1 :])
                 return
@@ -242,7 +241,11 @@ class Router:
         if command.kind is READ:
             if session.segments:
                 return False
-            if node.desk.is_crowded and permission is LEADER and (size == 1 or size <= node.turns.next_look(command)):
+            if (
+                node.desk.is_crowded
+                and permission.right is LEADER
+                and (size == 1 or size <= node.turns.next_look(command))
+            ):
                 node.crowd.take(session, commands, command)
                 session.last_command = command
                 return True
@@ -327,6 +330,7 @@ class Router:
         if session.blocked is not None or session.closed or turns.rests(session):
             return
         turns.begin()
+        session.arrival = max(session.arrival, session.backlog_arrival)
         if session.backlog:
             commands = list(session.backlog)
             session.backlog.clear()

@@ -32,7 +32,6 @@ from redraft.node.busy import Busy
 from redraft.node.channels import kind_of
 from redraft.node.function_libraries import FunctionLibraries
 from redraft.node.guests import NO_LIMITS
-from redraft.node.permission import LEADER
 from redraft.node.script_calls import (
     NOT_ALLOWED,
     Call,
@@ -419,7 +418,7 @@ class Scripts:
     def answer(self, command: Command, argv: list[bytes]) -> Any:
         """Execute a command of the session or the node; it runs for a dummy client, as in Redis."""
         client = Session(0, "", "", RequestParser(NO_LIMITS), 0)
-        return self._node.router.session_reply(client, command, argv, LEADER, in_transaction=True)
+        return self._node.router.session_reply(client, command, argv, None, in_transaction=True)
 
     def on_tried(self, batch: Batch) -> None:
         """The scripts of a batch were tried: it is known which keys it will change."""

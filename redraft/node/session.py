@@ -99,8 +99,10 @@ class Session:
 
     __slots__ = (
         "address",
+        "arrival",
         "authenticated",
         "backlog",
+        "backlog_arrival",
         "blocked",
         "close_after_reply",
         "closed",
@@ -234,6 +236,10 @@ class Session:
         self.blocked: Blocked | None = None
         self.backlog: deque[list[bytes]] = deque()
         """Commands received and not yet looked at: something before them must finish first."""
+        self.arrival = 0
+        """The moment by which its present commands had come in (`permission`)."""
+        self.backlog_arrival = 0
+        """The last moment at which bytes came in while it was blocked; they count once it goes on."""
         self.unread: deque[memoryview] = deque()
         """Bytes that it has sent behind those, and that are not parsed yet (see `turns`)."""
         self.segments: deque[Segment] = deque()

@@ -20,7 +20,8 @@ class SessionContext:
         self.node = node
         self.session: Session = None  # type: ignore[assignment]
         self.permission: Permission | None = None
-        """The permission to read and write data here; None if there is none."""
+        """The permission to read and write data here; None if there is none, and for a step of a transaction or
+        of a script."""
         self.in_transaction = False
         """Whether it is a step of an EXEC, so that it must be answered now."""
 

@@ -183,7 +183,7 @@ class Spreads:
         part = Session(desk.new_id(), session.address, "", RequestParser(NO_LIMITS), self._node.steady_ms)
         part.is_guest, part.side, part.whole = True, place, session.whole or session
         part.map_version = self._node.slot_map.version
-        part.database = session.database
+        part.arrival, part.database = session.arrival, session.database
         if part.protocol != session.protocol:
             part.set_protocol(session.protocol)
         part.flags, part.reads_stale, part.written = session.flags, session.reads_stale, session.written

@@ -36,7 +36,7 @@ from redraft.errors import CommandError
 from redraft.ids import NO_NODE
 from redraft.node.hanging_up import IS_MOVING, NO_LEADER
 from redraft.node.own_part import OwnPart
-from redraft.node.permission import LEADER, Permission
+from redraft.node.permission import Permission
 from redraft.node.resolver import Resolved, Where
 from redraft.node.scan import scan
 from redraft.node.session import NO_REPLY, Blocked
@@ -381,7 +381,7 @@ class Switch:
     def _spread(self, session: Session, argv: list[bytes]) -> bool:
         """Have several shards execute a command, or refuse it, if it may run at all; False when it must wait."""
         side = self._node.sides[0]
-        found = side.resolver.resolve(session, argv, LEADER)
+        found = side.resolver.resolve(session, argv, may_serve=True)  # each shard asks for its own permission
         if found.where is Where.HERE:
             assert found.command is not None
             if session.multi is None and not found.command.has_keys and self._node.slot_map.is_any_shut():

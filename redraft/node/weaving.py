@@ -16,7 +16,6 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from redraft.commands.command import Command, Kind
-from redraft.node.permission import LEADER
 from redraft.node.session import Segment, Session
 from redraft.resp.elements import so_many
 from redraft.resp.encoder import ENCODED_OK, encode_each
@@ -124,7 +123,7 @@ class Weaving:
             side = node.sides[place]
             if not side.is_visited:
                 side.look_at_clock()
-            if (side.leadership.standing or side.leadership.permission()) is not LEADER:
+            if (side.leadership.standing or side.leadership.permission()) is None:
                 return False
         if command.kind is Kind.DATA_READ:
             return self._read(session, command, shares, places)

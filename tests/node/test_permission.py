@@ -7,11 +7,13 @@ import pytest
 
 from redraft.ids import NodeId
 from redraft.node.peers import decode_frame
+from redraft.node.permission import OutdatedPermissionError
 from redraft.raft.messages import HeartbeatReply
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.world import Client
 
 OTHERS = (NodeId(2), NodeId(3))
+GET = hiredis.pack_command((b"GET", b"k"))
 
 
 @pytest.fixture
@@ -110,7 +112,7 @@ def test_a_read_that_comes_late_in_a_long_tick_is_not_granted_by_the_lease_as_it
     first.node.begin_tick()
     assert first.node.serves
     lead_without_the_first(fleet)
-    first.node.receive(client.session, hiredis.pack_command((b"GET", b"k")))
+    first.node.receive(client.session, GET)
     first._persist()
     first.node.end_tick()
     first._send()
@@ -147,3 +149,56 @@ def test_what_waited_for_a_read_index_has_a_turn_of_its_own(fleet: Fleet, place:
     assert client.replies() == [None, None, 0, 0]
     assert fleet[place].node.reads._next_number <= 2
     assert fleet[place].node.reads._next_context <= 3
+
+
+@pytest.mark.parametrize("clients", [1, 8], ids=["alone", "in a crowd"])
+def test_a_look_at_the_lease_does_not_permit_what_comes_in_after_it(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, clients: int
+) -> None:
+    """No time passes between the two. A crowd looks at the lease once more, when it is executed."""
+    node = fleet[1].node
+    sessions = [fleet[1].connect().session for _ in range(clients)]
+    earlier = node.leadership.permission()
+    assert earlier is not None
+    node.input.expect(clients)
+    for session in sessions[1:]:
+        node.receive(session, GET)
+    monkeypatch.setattr(node.leadership, "permission", lambda: earlier)
+    with pytest.raises(OutdatedPermissionError):
+        node.crowd.execute() if node.crowd.gathered else node.receive(sessions[0], GET)
+    assert not any(session.out for session in sessions)
+
+
+def test_a_look_at_the_lease_does_not_permit_what_another_node_passes_on_after_it(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The follower passes the transaction on as a whole."""
+    earlier = fleet[1].node.leadership.permission()
+    monkeypatch.setattr(fleet[1].node.leadership, "permission", lambda: earlier)
+    with pytest.raises(OutdatedPermissionError):
+        say(fleet, fleet[2].connect(), "MULTI", "GET k", "EXEC")
+
+
+def test_a_permission_does_not_hold_for_what_a_blocked_session_has_sent_since(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client, node = fleet[1].connect(), fleet[1].node
+    say(fleet, client, "BLPOP list 0")
+    earlier = node.leadership.permission()
+    say(fleet, client, "GET k")
+    node.desk.release(client.session)
+    monkeypatch.setattr(node.leadership, "permission", lambda: earlier)
+    with pytest.raises(OutdatedPermissionError):
+        node.desk.resume(client.session)
+
+
+def test_a_read_index_does_not_permit_a_read_that_came_in_after_it_was_asked_for(fleet: Fleet) -> None:
+    """The late read is smuggled into the round that is under way."""
+    reads = fleet[2].node.reads
+    for client in (fleet[2].connect(), fleet[2].connect()):
+        client.ask("GET k")
+        fleet[2].tick()
+    (under_way,) = reads._rounds.values()
+    under_way.reads.append(reads.gathered.pop())
+    with pytest.raises(OutdatedPermissionError):
+        fleet.settle()

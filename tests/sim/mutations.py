@@ -247,7 +247,7 @@ MUTATIONS = (
         ("node/bundles.py", "data = replies[position] if", "data = replies[-1 - position] if"),
     )),
     Mutation("reads-mixed-up", "of reads that are executed together each client is answered what another asked", (
-        ("node/crowd.py", "in zip(takers, replies, strict=True):", "in zip(takers, replies[::-1], strict=True):"),
+        ("node/crowd.py", "in zip(sessions, replies, strict=True):", "in zip(sessions, replies[::-1], strict=True):"),
     )),
     Mutation("pulse-excuses-nobody", "a node that is held up counts as gone", (
         ("node/liveness.py", "        if held_up or pulse.receiving:\n", "        if False:\n"),
