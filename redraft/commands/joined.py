@@ -39,7 +39,7 @@ class Joined:
         if not packed.startswith(head) or len(packed) > MOST_BYTES:
             return None
         if len(argvs) == 1:
-            return packed[len(head) :]
+            return packed.removeprefix(head)
         # Each call begins with the head, which cannot overlap itself: as many as there are calls are those.
         if set(map(len, argvs)) != {self._argc} or packed.count(head) != len(argvs):
             return None

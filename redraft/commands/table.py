@@ -151,9 +151,8 @@ class CommandTable:
         """The command that all of them call, in the same letters and with as many arguments as it takes; else None, and
         so for a container of sub-commands. The most frequent case, a pipeline or a single command, looked at once."""
         first = commands[0]
-        call = (first[0], len(first))
-        command = self._calls.get(call) or self._find_call(call)
-        if command is None or len(commands) == 1:
+        command = self._calls.get((first[0], len(first))) or self._find_call((first[0], len(first)))
+        if len(commands) == 1 or command is None:
             return command
         lengths = list(map(len, commands))
         if [argv[0] for argv in commands].count(first[0]) != len(commands):

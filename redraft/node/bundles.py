@@ -14,6 +14,9 @@ Invariants (`check`): a session is in one bundle at most, and blocked meanwhile;
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from itertools import accumulate
+from operator import itemgetter
 from typing import TYPE_CHECKING, Protocol
 
 from redraft.node.desk import HELD, Desk
@@ -32,6 +35,8 @@ MOST_SHARE_BYTES = 4 << 10
 """A client that sends more at once has a request of its own."""
 MOST_BYTES = 256 << 10
 """A bundle takes no more writes than this."""
+_PACKED = itemgetter(2)
+"""The bytes of a share."""
 
 
 class Host(Protocol):
@@ -75,10 +80,8 @@ class Bundles:
         gathered, self.gathered = self.gathered, {}
         for (command, database, protocol), shares in gathered.items():
             while shares:
-                size = count = 0
-                while count < len(shares) and size < MOST_BYTES:
-                    size += len(shares[count][2])
-                    count += 1
+                ends = list(accumulate(map(len, map(_PACKED, shares))))
+                count = bisect_left(ends, MOST_BYTES) + 1
                 self._send(command, database, protocol, shares[:count])
                 shares = shares[count:]
 
@@ -124,7 +127,7 @@ class Bundles:
         for session, commands, _ in request.shares:
             own = len(commands)
             if is_plain:
-                data = ENCODED_OK if own == 1 else ENCODED_OK * own
+                data = ENCODED_OK * own
             else:
                 data = replies[position] if own == 1 else b"".join(replies[position : position + own])
                 position += own

@@ -298,7 +298,7 @@ class Replica:
                 if answers[0] is OK and answers[-1] is OK and answers.count(OK) == len(answers):
                     for segment, count in takers:
                         if segment is not None:
-                            segment.parts.append(ENCODED_OK if count == 1 else ENCODED_OK * count)
+                            segment.parts.append(ENCODED_OK * count)
                     continue
                 position = 0
                 for segment, count in takers:
@@ -318,7 +318,7 @@ class Replica:
                     continue
                 session.drain()
                 outgoing[session] = None
-                if not session.segments and session.backlog and not node.turns.rests(session):
+                if session.backlog and not session.segments and not node.turns.rests(session):
                     resumed.append(session)
         if resumed:  # what they do next finds those served whom these batches have served
             node.blocking.on_served(self._shard.executor.take_served())

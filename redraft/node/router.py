@@ -237,7 +237,6 @@ class Router:
             return command is not None and command.tried and self._route_scripts(session, command, commands)
         size = len(commands)
         shard = node.shard
-        database = session.database
         if command.kind is READ:
             if session.segments:
                 return False
@@ -249,14 +248,19 @@ class Router:
                 node.crowd.take(session, commands, command)
                 session.last_command = command
                 return True
+            database = session.database
             if shard.present.finds_due(command, commands, database):
                 return False
             if size == 1 or size <= node.turns.next_look(command):
                 session.out.append(encode_all(shard.read(session, command, commands, database), session.protocol))
             else:
                 self._read_run(session, command, commands)
-        elif command.may_change_nothing and not session.segments and shard.needs_no_entry(command, commands, database):
-            session.out.append(encode_all(shard.read(session, command, commands, database), session.protocol))
+        elif (
+            command.may_change_nothing
+            and not session.segments
+            and shard.needs_no_entry(command, commands, session.database)
+        ):
+            session.out.append(encode_all(shard.read(session, command, commands, session.database), session.protocol))
         else:
             if packed is None or node.watches.watchers:
                 return False
@@ -269,7 +273,7 @@ class Router:
                 node.turns.rest(session)
                 commands = commands[:most]
                 packed = b"".join([pack(tuple(argv)) for argv in commands])
-            shard.add_writes(session.segment_for(shard.batch), command, commands, database, packed)
+            shard.add_writes(session.segment_for(shard.batch), command, commands, session.database, packed)
         session.last_command = command
         return True
 

@@ -40,7 +40,7 @@ SINGLE_BYTES = 1024
 SINGLE_ARGUMENTS = 31
 """A chunk up to this size may be one command: cutting it at line ends and packing it again takes half of what hiredis
 and the checks behind it take, and is right whenever the same bytes come out."""
-_COUNTS = [b"*%d" % count for count in range(SINGLE_ARGUMENTS + 1)]
+_COUNTS = {b"*%d" % count: count for count in range(1, SINGLE_ARGUMENTS + 1)}
 LETS_IN = (b"AUTH", b"HELLO")
 """Commands after which a client may be authenticated."""
 _NOTHING = object()
@@ -148,8 +148,7 @@ class RequestParser:
             # One small command, as a client without pipelining sends it: cut at line ends and packed again.
             parts = data.split(b"\r\n")
             command = parts[2::2]
-            count = len(command)
-            if 0 < count <= SINGLE_ARGUMENTS and parts[0] == _COUNTS[count] and _pack(tuple(command)) == data:
+            if _COUNTS.get(parts[0]) == len(command) and _pack(tuple(command)) == data:
                 self.packed = data
                 return [command]
         self.packed = None
