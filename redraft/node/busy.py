@@ -56,7 +56,7 @@ class RunsCommands(Protocol):
 
     def session_reply(self, session: Session, command: Command, argv: list[bytes], permission: None) -> Any: ...
 
-    def refused(self, session: Session, argv: list[bytes], error: CommandError) -> CommandError: ...
+    def refuse(self, session: Session, argv: list[bytes], error: CommandError) -> CommandError: ...
 
 
 class Host(Protocol):
@@ -224,7 +224,7 @@ class Busy:
             if not self._is_allowed(session, command, argv):
                 raise CommandError(self._refusal())
         except CommandError as error:
-            session.reply(node.router.refused(session, argv, error))
+            session.reply(node.router.refuse(session, argv, error))
             return
         session.reply(node.router.session_reply(session, command, argv, None))
         if node.shutdown_requested is not None:

@@ -123,7 +123,7 @@ class Door:
         self._silent: set[NodeId] = set()
         """The nodes that have a link to this one but show no sign of life on it."""
 
-    def foreign(self, session: Session, cluster_id: bytes) -> None:
+    def on_foreign_node(self, session: Session, cluster_id: bytes) -> None:
         """Log, once, that a node of another cluster takes this one for a member."""
         if not self._told_of_foreign:
             self._told_of_foreign = True

@@ -121,7 +121,7 @@ class Forwarding:
         self.is_in_vain = False
         """Whether a request was given up since somebody was last known to lead."""
         self._next_number = 1
-        self._granted: deque[ReadState] = deque()
+        self._unapplied_indexes: deque[ReadState] = deque()
         """Read indexes that came back, of entries that are not applied here yet."""
         self._known: dict[Session, NodeId] = {}
         """The node at which a session has a guest. (It may be a guest itself, whose slots have gone elsewhere.)"""
@@ -292,9 +292,9 @@ class Forwarding:
     def on_read_indexes(self, reads: Iterable[ReadState]) -> None:
         """Read indexes have come back, or more was applied: execute what waited for them."""
         node = self._node
-        self._granted.extend(reads)
-        while self._granted and self._granted[0].index <= node.shard.applied.index:
-            read = self._granted.popleft()
+        self._unapplied_indexes.extend(reads)
+        while self._unapplied_indexes and self._unapplied_indexes[0].index <= node.shard.applied.index:
+            read = self._unapplied_indexes.popleft()
             permission = node.reads.maybe_permission(read)
             for request in [each for each in self.held.values() if each.round == read.context]:
                 if permission is None or node.shard.raft.leader is None or node.leadership.hands_over():
@@ -308,7 +308,7 @@ class Forwarding:
 
     def on_leadership_lost(self) -> None:
         """Read indexes that were asked for do not come any more."""
-        self._granted.clear()
+        self._unapplied_indexes.clear()
         for request in self.held.values():
             request.round = 0
 

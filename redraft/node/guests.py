@@ -90,7 +90,7 @@ class Guests:
         self._guests: dict[tuple[NodeId, int], Session] = {}
         self._sessions: set[Session] = set()
         """All guests."""
-        self._asked: dict[Session, tuple[NodeId, Request]] = {}
+        self._unanswered: dict[Session, tuple[NodeId, Request]] = {}
         """The guests whose requests are not answered yet."""
         self._unsent: dict[NodeId, list[Answer]] = {}
         """Refusals to nodes that there is no link to at the moment: they would wait for ever."""
@@ -117,7 +117,7 @@ class Guests:
         if request.database < 0 or request.protocol not in (2, 3):
             raise FrameError("a request of a session that cannot be")
         guest = self._guests.get((sender, request.session))
-        if guest in self._asked:
+        if guest in self._unanswered:
             # Its node gave up on what it asked before (a broken network had held that back): so its answer is nobody's.
             self._close(sender, request.session)
         guest = self._guest(sender, request.session)
@@ -134,14 +134,14 @@ class Guests:
         guest.wait_token, guest.wait_began_ms = request.token, request.began_ms
         if not guest.plain:
             guest.set_reply_mode(ReplyMode.ON)
-        self._asked[guest] = (sender, request)
+        self._unanswered[guest] = (sender, request)
         node.desk.outgoing[guest] = None
         if request.is_internal:
             add_internal(node, guest, commands)
         elif request.transaction:
             try:
                 # The other node may have heard earlier of the level that allows them.
-                queued = [(_passed(node.table.lookup_forwarded(argv)), argv) for argv in commands]
+                queued = [(_checked_forwarded(node.table.lookup_forwarded(argv)), argv) for argv in commands]
                 node.admission.admit_queue([command for command, _ in queued])
             except CommandError as error:
                 node.watches.unwatch(guest)
@@ -190,21 +190,21 @@ class Guests:
 
     def maybe_asker(self, guest: Session) -> tuple[NodeId, int] | None:
         """The node that has passed a guest's command on and for which of its sessions, if it still waits."""
-        sender, request = self._asked.get(guest, (NO_NODE, None))
+        sender, request = self._unanswered.get(guest, (NO_NODE, None))
         return None if request is None else (sender, request.session)
 
     def on_interrupt(self, sender: NodeId, interrupt: Interrupt) -> None:
         """The wait of a guest's command shall end early, if it has not ended."""
         guest = self._guests.get((sender, interrupt.session))
-        if guest is not None and guest in self._asked and self._asked[guest][1].number == interrupt.number:
+        if guest is not None and guest in self._unanswered and self._unanswered[guest][1].number == interrupt.number:
             end_early(self._node.desk, guest, by_error=interrupt.by_error)
 
     def refuse(self, guest: Session) -> bool:
         """Refuse a guest's blocked command because its slots have moved, so that its node sends it again. Returns
         whether the session is a guest."""
-        if guest not in self._asked:
+        if guest not in self._unanswered:
             return False
-        sender, request = self._asked[guest]
+        sender, request = self._unanswered[guest]
         self._node.peers.send_answer(sender, refusal(request))
         self._node.desk.release(guest)
         self._close(sender, request.session)
@@ -215,7 +215,7 @@ class Guests:
         guest = self._guests.pop((sender, number), None)
         if guest is not None:
             self._sessions.discard(guest)
-            self._asked.pop(guest, None)
+            self._unanswered.pop(guest, None)
             self._node.desk.close(guest)
 
     def on_link_opened(self, peer: NodeId) -> None:
@@ -235,7 +235,7 @@ class Guests:
         stop waiting."""
         for sender, number in list(self._guests):
             guest = self._guests[sender, number]
-            asked = self._asked.get(guest)
+            asked = self._unanswered.get(guest)
             if asked is not None and (
                 self._is_done(guest) or guest.segments or self._node.blocking.follows(asked[1].token)
             ):
@@ -255,8 +255,8 @@ class Guests:
         node = self._node
         for guest in [session for session in node.desk.outgoing if session in self._sessions]:
             del node.desk.outgoing[guest]
-            if guest in self._asked and self._is_done(guest):
-                sender, request = self._asked.pop(guest)
+            if guest in self._unanswered and self._is_done(guest):
+                sender, request = self._unanswered.pop(guest)
                 size = sum(map(len, guest.out))
                 data = b"".join(guest.out) if size <= MOST_ANSWER_BYTES else _too_large(request)
                 guest.out.clear()
@@ -272,11 +272,11 @@ class Guests:
         for guest in self._guests.values():
             guest.check()
             assert guest.is_guest
-            assert guest in self._asked or not guest.out
-        assert all(guest in self._guests.values() for guest in self._asked)
+            assert guest in self._unanswered or not guest.out
+        assert all(guest in self._guests.values() for guest in self._unanswered)
 
 
-def _passed(command: Command) -> Command:
+def _checked_forwarded(command: Command) -> Command:
     """A command of a forwarded transaction, if it may run here. Older versions also forward session commands. Ignoring
     these is harmless, but a command that concerns a node was meant for the sender. Raises CommandError."""
     if command.needs_leader or "admin" not in command.flags:

@@ -131,7 +131,7 @@ class Node(Side):
     def end_tick(self, *, idle: bool = False) -> None:
         """Do the tick's share of background work. `idle`: there was no input."""
         if self.spreads is not None:
-            self.spreads.collect()
+            self.spreads.answer_finished()
             self.moving.step()
         if self.desk.soon:
             self.desk.hand_out()
@@ -196,7 +196,7 @@ class Node(Side):
                 if side.reads.gathered:
                     side.reads.ask()
             if self.spreads is not None:
-                self.spreads.collect()
+                self.spreads.answer_finished()
                 self.moving.step()
             for side in self.visited:  # also where no link is left: what leaves next is for clients only
                 side.guests.collect_answers()

@@ -120,7 +120,7 @@ class Reads:
         self.gathered: list[Reading] = []
         """Reads that have come since the leader was last asked."""
         self._rounds: dict[int, Round] = {}
-        self._asked = 0
+        self._open_question = 0
         """The number of the question that is not answered yet; 0 for none."""
         self._next_number = 1
         self._asking: dict[int, tuple[NodeId, int]] = {}
@@ -159,7 +159,7 @@ class Reads:
 
     def ask(self) -> None:
         """Ask the leader about what came in. Called before the tick's frames leave."""
-        if not self.gathered or self._asked:
+        if not self.gathered or self._open_question:
             return
         gathered, self.gathered = self.gathered, []
         if not self._node.peers.linked(self._node.shard.raft.leader_id):
@@ -167,7 +167,7 @@ class Reads:
             return
         asked = self._new_round(gathered)
         asked.leader, group = self._node.shard.raft.leader_id, self._node.shard.group
-        self._asked = asked.number
+        self._open_question = asked.number
         self._node.peers.ask_read_index(asked.leader, group, asked.number, self._node.slot_map.epoch_of(group))
 
     def _new_round(self, reads: list[Reading]) -> Round:
@@ -177,8 +177,8 @@ class Reads:
 
     def on_read_index(self, answer: ReadIndex) -> None:
         """The leader has answered a question."""
-        if answer.number == self._asked:
-            self._asked = 0
+        if answer.number == self._open_question:
+            self._open_question = 0
         found = self._rounds.get(answer.number)
         if found is None:
             return
@@ -262,7 +262,7 @@ class Reads:
         waiting = [each for found in self._rounds.values() for each in found.reads] + self.gathered
         waiting += self._node.crowd.give_up()
         self._rounds.clear()
-        self.gathered, self._asked = [], 0
+        self.gathered, self._open_question = [], 0
         for session, commands, _ in waiting:
             if not session.closed:
                 session.backlog.extendleft(reversed(commands))
@@ -292,8 +292,8 @@ class Reads:
 
     def _drop(self, found: Round) -> None:
         del self._rounds[found.number]
-        if found.number == self._asked:
-            self._asked = 0
+        if found.number == self._open_question:
+            self._open_question = 0
         self._pass_on(found.reads)
 
     def on_lost(self, peer: NodeId) -> None:
@@ -402,4 +402,4 @@ class Reads:
         waiting += [session for session, _, _ in self.gathered]
         assert len(waiting) == len(set(waiting))
         assert all(session.blocked is not None for session in waiting if not session.closed)
-        assert not self._asked or self._asked in self._rounds
+        assert not self._open_question or self._open_question in self._rounds

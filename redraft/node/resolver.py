@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from redraft.shard.shard import Shard
 
 
-class Waits(Protocol):
+class HoldsCommands(Protocol):
     """Holds commands back until there is a leader."""
 
     @property
@@ -84,7 +84,7 @@ class Host(Protocol):
     table: CommandTable
 
     @property
-    def forwarding(self) -> Waits: ...
+    def forwarding(self) -> HoldsCommands: ...
 
     @property
     def scripts(self) -> KnowsScripts: ...

@@ -385,7 +385,7 @@ class Router:
                 self._refuse_http(session)
                 return True
             node.statistics.errors.count(error.text)
-            session.reply(self.refused(session, argv, error))
+            session.reply(self.refuse(session, argv, error))
             return True
         if command is None:
             return where is Where.IGNORED  # else it comes later
@@ -441,9 +441,9 @@ class Router:
         if "skip_monitor" not in command.flags or command.group == "scripting":
             self._node.observer.feed_monitors(session, command.shown(argv))
 
-    def refused(self, session: Session, argv: list[bytes], error: CommandError) -> CommandError:
-        """The answer to a command that may not run; in a transaction it spoils that, or, an EXEC itself, ends it (as in
-        Redis even where there is none)."""
+    def refuse(self, session: Session, argv: list[bytes], error: CommandError) -> CommandError:
+        """Refuse a command, and return its answer. A refusal in a transaction spoils it; a refused EXEC ends it, and
+        says so even where there is none, as in Redis."""
         command = self._node.table.find(argv[0])
         if command is None or EXECUTES_QUEUE not in command.traits:
             session.multi_failed = session.multi is not None

@@ -190,7 +190,7 @@ class Spreads:
         desk.parts[part.id] = part
         return part
 
-    def collect(self) -> None:
+    def answer_finished(self) -> None:
         """Answer those whose shares are all done."""
         desk = self._node.desk
         for spread in self._spreads[::-1]:  # a share that was divided again comes before what it is a share of

@@ -270,7 +270,7 @@ class Switch:
                     desk.unblock(session, router.session_reply(session, asks, argv, None))
                 else:
                     text = IS_MOVING if self._node.config.raft.leader_id != NO_NODE else NO_LEADER
-                    desk.unblock(session, router.refused(session, argv, CommandError(text)))
+                    desk.unblock(session, router.refuse(session, argv, CommandError(text)))
 
     def _asks_for_leaders(self, argv: list[bytes]) -> Command | None:
         """The command, if it asks who leads the shards."""

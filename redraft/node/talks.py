@@ -140,7 +140,7 @@ class Talk:
             return
         try:
             try:
-                answer = self._heard()
+                answer = self._maybe_answer()
             except FailedError as error:
                 # What was said behind that word has failed as well.
                 self._asked = deque((said._replace(hears=lambda _: None), line) for said, line in self._asked)
@@ -156,7 +156,7 @@ class Talk:
             log.debug("a talk with other shards is over: %r", end)
             self.close()
 
-    def _heard(self) -> bytes | None:
+    def _maybe_answer(self) -> bytes | None:
         """What the steps hear now; None while they have to wait. Raises FailedError."""
         asked = self._asked
         while asked and (answer := asked[0][1].maybe_answer()) is not None:
