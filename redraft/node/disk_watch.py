@@ -113,7 +113,7 @@ class DiskWatch:
         """The nodes whose disks are nearly full, as far as they have said so."""
         node = self._node
         own = {node.id} if self.is_full else set()
-        return frozenset(own.union(node.memory.with_full_disks()))
+        return frozenset(own.union(node.memory.others.with_full_disks()))
 
     def _look(self, side: Side, full: frozenset[NodeId]) -> None:
         raft, room = side.shard.raft, side.room

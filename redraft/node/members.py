@@ -37,10 +37,17 @@ class HasLinks(Protocol):
     def linked_from(self) -> list[NodeId]: ...
 
 
-class Remembers(Protocol):
+class KnowsPromises(Protocol):
     """Knows what other nodes have promised."""
 
     def known(self, node: NodeId, group: GroupId) -> Remembered: ...
+
+
+class Remembers(Protocol):
+    """Knows what other nodes have promised."""
+
+    @property
+    def others(self) -> KnowsPromises: ...
 
     def is_forgetful(self, node: NodeId) -> bool: ...
 
@@ -180,7 +187,7 @@ class Members:
             elif progress is not None:
                 match = progress.match
             else:
-                match = self._node.memory.known(node, group).position.index or None
+                match = self._node.memory.others.known(node, group).position.index or None
             found.append(
                 MemberStatus(
                     node,

@@ -1,15 +1,14 @@
-"""What this node and the others have promised in their groups, and which nodes come back with less.
+"""What this node has promised in its groups, and what becomes of it when it comes back with less.
 
 Theory (the argument for safety stands in `raft.forgetting`). A promise is no good if only the one that made it knows of
 it: its disk may be put back to an older copy, or lose what `appendfsync everysec` had not synced. So each node tells
 all others, in the first frame of each link and then as things change, how far it is, and which starts it has had; and
 each remembers the most that it has heard of every other, a leader also what it was acknowledged, whoever was voted for
 that vote. What is remembered is told back. So a node that comes back with less hears of it from the first node that
-knows, and that one trusts it no more until it has caught up.
+knows, and that one trusts it no more until it has caught up. What this node remembers of others, and tells them, is in
+`others`.
 
-What is remembered is kept on disk, without an fsync, now and then and with each new start: losing some of it loses
-only a chance to recognise somebody. What the node knows of its own starts, and that it has forgotten something, is
-durable before anything is said.
+What the node knows of its own starts, and that it has forgotten something, is durable before anything is said.
 
 No witness is needed if the files themselves show that they are a copy: a node keeps when its data
 directory was born, by the file system, and a copy was born later. How old it is, and what was promised since, it
@@ -31,81 +30,36 @@ wrote, and is put back to a snapshot that was taken while it ran; then the third
 (Had the second been started since, and the first heard of that, it would be recognised by its starts.) Nor is
 a directory known by a start that it lacks once it has had `MOST_STARTS` others that the witness has not heard of.
 
-Invariants: nobody is remembered to have promised less than before while it is an ordinary member; what is remembered
-of one that has forgotten stays until it is whole.
-
-The file is long because what nodes tell each other, and what follows from it, are one protocol.
+The file is long because there are many ways to find out that something was forgotten, and one way back from all.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 import msgspec
 from msgspec import structs
 
 from redraft.errors import DamagedDataError
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId, group_name
-from redraft.levels import RESTING
+from redraft.ids import CONFIG_GROUP, GroupId, NodeId, group_name
+from redraft.node.others import MOST_GONE, Group, Host, Others, all_groups, awake_groups, voters_of
 from redraft.node.standing import GroupStanding, Had, Remembered, Standing, Start, has_forgotten, is_overtaken
 from redraft.raft.messages import Position
 
 if TYPE_CHECKING:
-    from redraft.cluster.config_group import ConfigGroup
-    from redraft.node.members import Members
-    from redraft.node.peers import Peers
     from redraft.raft.member import RaftNode
-    from redraft.settings import Settings
-    from redraft.shard.shard import Shard
 
 log = logging.getLogger("redraft.cluster")
 
 MOST_STARTS = 16
 """How many of its last starts a node remembers, and tells others."""
-TELL_TICKS = 10
-"""After so many Raft ticks a node tells how far it is even if nothing has changed, together with other messages."""
-MOST_GONE = 64
-"""How many of the nodes that were removed last a node tells others."""
 PATIENCE_ELECTIONS = 4
 """Where most voters have lost what was not synced, they wait for the others for so many election timeouts. So does a
 node that has begun the log of a group, where most voters are there and nobody knows of an earlier one."""
 NEW = Remembered()
 """What a node has forgotten in a group whose log it has begun, unless something says that it had another."""
-
-
-class HasShard(Protocol):
-    """A node's side of a shard."""
-
-    shard: Shard
-
-    def stir(self) -> None: ...
-
-
-class HasDisk(Protocol):
-    """Monitors the free space on this node's disk."""
-
-    is_full: bool
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    config: ConfigGroup
-    members: Members
-    peers: Peers
-    run_id: str
-    settings: Settings
-
-    @property
-    def disk_watch(self) -> HasDisk: ...
-
-    @property
-    def awake(self) -> Sequence[HasShard]: ...
-
-    @property
-    def sides(self) -> Sequence[HasShard]: ...
 
 
 class Lives(msgspec.Struct):
@@ -140,24 +94,8 @@ def _decode_lives(lives: bytes) -> Lives:
         raise DamagedDataError(f"what this node kept of its starts is damaged: {error}") from error
 
 
-_Others = dict[NodeId, dict[int, Remembered]]
-
-
-class _Told:
-    """What another node was told last."""
-
-    __slots__ = ("groups", "head", "ticks")
-
-    def __init__(self, head: Standing, groups: list[GroupStanding]) -> None:
-        self.head = head
-        """The standing without its groups."""
-        self.groups = {each.group: each for each in groups}
-        self.ticks = 0
-        """How many ticks ago that was."""
-
-
 class Memory:
-    """What one node has promised, and what it knows that others have."""
+    """What one node has promised, and what it has forgotten of that."""
 
     def __init__(self, node: Host) -> None:
         self._node = node
@@ -167,22 +105,13 @@ class Memory:
         """When the data directory was made, as its file system says; 0 where it says nothing."""
         self.keep_lives: Callable[[bytes], None] = lambda data: None
         """Makes what the node knows about its starts durable; the server sets it."""
-        self.keep_others: Callable[[bytes], None] = lambda data: None
-        """Writes what the node knows about others to a file, which need not outlast a power cut; the server sets it."""
         self.lost: dict[GroupId, str] = {}
         """For each group in which this process has found that something was forgotten: what may be lost, in words."""
+        self.others = Others(node)
+        """What this node remembers of the others, and what it has told them."""
         self._lives = Lives()
-        self._others: _Others = {}
-        self._heard: dict[NodeId, Standing] = {}
-        """The last standing that each node has told since this one started."""
-        self._heard_of: dict[NodeId, dict[int, GroupStanding]] = {}
-        """What each has told of its groups."""
-        self._told: dict[NodeId, _Told] = {}
-        self._made_of: dict[GroupId, tuple[object, ...]] = {}
-        """For each group, the inputs from which its standings were computed at the last tick."""
         self._forgetful_ticks = 0
         """How many ticks ago this node was last told that it has forgotten something."""
-        self._unsaved = False
         self._awaited: dict[GroupId, list[NodeId]] = {}
         """Whom this node has yet to hear in each group in which it has forgotten something."""
 
@@ -194,10 +123,7 @@ class Memory:
         if lives is not None:
             self._lives = _decode_lives(lives)
         if others is not None:
-            try:
-                self._others = msgspec.json.decode(others, type=_Others)
-            except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-                log.warning("what this node remembered of others cannot be read: %s", error)
+            self.others.read(others)
 
     def begin(self) -> None:
         """The groups' logs were read: a life begins. Raises StorageError."""
@@ -231,7 +157,7 @@ class Memory:
             self._forgetful_ticks = 0
             raft.forget()
             self._keep_lives()
-            for peer, groups in self._heard_of.items():
+            for peer, groups in self.others.group_standings.items():
                 if group in groups:
                     self._hear_of_itself(peer, groups[group], raft)
             self._tell_all()
@@ -249,7 +175,7 @@ class Memory:
         """This node was taken out of a group, and is about to let go of its log. Raises StorageError."""
         if raft.log_end() > raft.had:
             raft.had = raft.log_end()
-            self._lives.left[group] = Had(raft.had, tuple(sorted(_voters(raft))))
+            self._lives.left[group] = Had(raft.had, tuple(sorted(voters_of(raft))))
             self._keep_lives()
 
     def _doubt_a_copy(self, ends: dict[int, Position]) -> None:
@@ -272,135 +198,29 @@ class Memory:
                 lives.put_back.add(int(group))
                 lives.forgotten.setdefault(group, Remembered(number=lives.number, position=ends[group]))
 
+    def _rafts(self) -> Sequence[Group]:
+        return all_groups(self._node)
+
     def _keep_lives(self) -> None:
         self.keep_lives(msgspec.json.encode(self._lives))
-
-    def take_unsaved(self) -> bytes | None:
-        """The knowledge about other nodes that should be saved; None if nothing has changed since the last call."""
-        if not self._unsaved:
-            return None
-        self._unsaved = False
-        return msgspec.json.encode(self._others)
-
-    def _awake(self) -> list[tuple[GroupId, RaftNode]]:
-        """The groups of which something may have changed: those that do not rest."""
-        node = self._node
-        return [(CONFIG_GROUP, node.config.raft), *[(side.shard.group, side.shard.raft) for side in node.awake]]
-
-    def _raft(self, group: int) -> RaftNode | None:
-        """This node's member of a group, if it has one."""
-        node, place = self._node, group - FIRST_SHARD_GROUP
-        if group == CONFIG_GROUP:
-            return node.config.raft
-        return node.sides[place].shard.raft if 0 <= place < len(node.sides) else None
-
-    def _rafts(self) -> tuple[tuple[GroupId, RaftNode], ...]:
-        node = self._node
-        return ((CONFIG_GROUP, node.config.raft), *((side.shard.group, side.shard.raft) for side in node.sides))
 
     # Telling.
 
     def on_link_opened(self, peer: NodeId) -> None:
         """There is a link to a node: what it hears first is how far this one is."""
-        self._tell(peer)
+        self.others.tell(peer, self._lives)
 
     def tick(self) -> None:
         """A Raft tick has passed: tell those whom it concerns what has changed."""
         self._forgetful_ticks += 1
-        awake = self._awake()
-        changing = [each for each in awake if self._has_changed(*each)]
-        if changing:
-            self._forget_the_gone()
+        awake = awake_groups(self._node)
+        changing = self.others.find_changes(awake)
         self._follow()
-        changed = [(self._of_group(group, raft), raft) for group, raft in changing]
-        for peer in self._node.peers.linked_to():
-            told = self._told.get(peer)
-            head = self._head(peer)
-            if told is None or told.head != head:
-                self._tell(peer)
-                continue
-            news = [self._for(peer, each, raft) for each, raft in changed]
-            news = [each for each in news if told.groups.get(each.group) != each]
-            told.ticks += 1
-            if news:
-                told.ticks = 0
-                told.groups.update((each.group, each) for each in news)
-                if self._node.config.table.level < RESTING:
-                    news = self._of_groups(peer, awake)
-                self._node.peers.send_standing(peer, structs.replace(head, groups=tuple(news)))
-            elif told.ticks > TELL_TICKS:
-                told.ticks = 0
-                self._node.peers.offer_standing(peer, structs.replace(head, groups=tuple(self._of_groups(peer, awake))))
-
-    def _has_changed(self, group: GroupId, raft: RaftNode) -> bool:
-        """Whether anything that nodes are told about a group has changed since the last tick."""
-        known = [self._others.get(peer, {}).get(group) for peer in self._node.peers.linked_to()]
-        made_of = (
-            raft.term, raft.promised(), raft.log_end(), raft.conf, raft.applied_conf, raft.forgetful,
-            {**raft.promises()}, frozenset(raft.distrusted), known, self._node.config.table.version,
-        )  # fmt: skip
-        if self._made_of.get(group) == made_of:
-            return False
-        self._made_of[group] = made_of
-        return True
-
-    def _forget_the_gone(self) -> None:
-        """Forget the nodes that were removed from the cluster: nobody relies on their promises."""
-        for node in [node for node in self._others if self._node.members.is_gone(node)]:
-            del self._others[node]
-            self._unsaved = True
-            for _, raft in self._rafts():
-                raft.trust(node)
-        for group, raft in self._awake():
-            # (A member has what it acknowledged, whatever an old table says.)
-            for node in {*self._node.members.without(group)}.difference(raft.conf.members()):
-                raft.release(node)
-                known = self._others.get(node, {}).get(group)
-                if known is not None and known.position != Position():
-                    # (Its process is still known: what that acknowledges later is of it.)
-                    self._others[node][group] = structs.replace(known, position=Position())
-                    self._unsaved = True
-
-    def _tell(self, peer: NodeId) -> None:
-        head, groups = self._head(peer), self._of_groups(peer, self._rafts())
-        self._told[peer] = _Told(head, groups)
-        self._node.peers.send_standing(peer, structs.replace(head, groups=tuple(groups)))
+        self.others.tell_changes(changing, awake, self._lives)
 
     def _tell_all(self) -> None:
         for peer in self._node.peers.linked_to():
-            self._tell(peer)
-
-    def _head(self, peer: NodeId) -> Standing:
-        heard = self._heard.get(peer)
-        token = heard.starts[-1].token if heard is not None else ""
-        gone = self._node.members.gone(MOST_GONE) + self._node.config.being_dropped()
-        return Standing(tuple(self._lives.starts), token, (), gone, self._node.disk_watch.is_full)
-
-    def _of_groups(self, peer: NodeId, rafts: Iterable[tuple[GroupId, RaftNode]]) -> list[GroupStanding]:
-        return [self._for(peer, self._of_group(group, raft), raft) for group, raft in rafts]
-
-    def _of_group(self, group: GroupId, raft: RaftNode) -> GroupStanding:
-        """What all nodes are told of a group."""
-        voters, log_end = tuple(sorted(_voters(raft))), raft.log_end()
-        if has_left := log_end < raft.had:
-            log_end, voters = raft.had, self._lives.left[group].voters
-        return GroupStanding(group, raft.term, raft.promised(), log_end, voters, raft.forgetful, has_left=has_left)
-
-    def _for(self, peer: NodeId, told: GroupStanding, raft: RaftNode) -> GroupStanding:
-        """A group's standing, together with what this node remembers about the receiver."""
-        known, heard = self._known(peer, GroupId(told.group), raft), self._heard.get(peer)
-        if known.later_token and heard is not None and has_forgotten(heard.starts, told.group, known.newest()):
-            known = known.as_of_newest()  # an older version reads nothing of a later life
-        return structs.replace(told, of_you=known)
-
-    def _known(self, peer: NodeId, group: GroupId, raft: RaftNode) -> Remembered:
-        """What a node is known to have promised in a group. Nothing is kept about removed nodes."""
-        if self._node.members.is_gone(peer) or peer in self._node.members.without(group):
-            return Remembered()
-        known = self._others.get(peer, {}).get(group, Remembered())
-        if peer not in raft.distrusted:
-            known = structs.replace(known, position=max(known.position, raft.promises().get(peer, Position())))
-        return known
+            self.others.tell(peer, self._lives)
 
     # Hearing.
 
@@ -408,18 +228,10 @@ class Memory:
         """A node has told how far it is, and how far this one had been. Raises StorageError."""
         if not standing.starts:
             return
-        before = self._heard.get(sender)
-        if before is None or (before.starts, before.heard) != (standing.starts, standing.heard):
-            self._heard_of[sender] = {}
-        if before is None or before.starts[-1].token != standing.starts[-1].token:
-            for _, member in self._rafts():
-                member.on_new_life(sender)
-        self._heard[sender] = standing
+        self.others.on_standing(sender, standing)
         for told in standing.groups:
-            self._heard_of[sender][told.group] = told
-            raft = self._raft(told.group)
+            raft = self.others.on_group_standing(sender, standing, told)
             if raft is not None:
-                self._judge(sender, standing, told, raft)
                 self._hear_of_itself(sender, told, raft)
         self._follow()
 
@@ -447,47 +259,6 @@ class Memory:
             " meanwhile. It gives no vote, and does not count, until it has heard all others and caught up"
         )
         self._tell_all()
-
-    def _judge(self, sender: NodeId, standing: Standing, told: GroupStanding, raft: RaftNode) -> None:
-        """Whether another node has forgotten what it promised."""
-        group = GroupId(told.group)
-        known = self._known(sender, group, raft)
-        is_news = known.position != Position()  # in a group that is new to all, nobody has acknowledged anything
-        if told.forgetful or has_forgotten(standing.starts, group, known):
-            if is_news and sender not in raft.distrusted:
-                log.warning(
-                    "node %d has forgotten what it had acknowledged in %s (up to entry %d of term %d as known here):"
-                    " it does not count until it has caught up",
-                    sender, group_name(group), known.position.index, known.position.term,
-                )  # fmt: skip
-            life = standing.starts[-1]
-            if life.number > known.newest().number:
-                if has_forgotten(standing.starts, group, known.newest()):
-                    known = known.as_of_newest()  # the sender may not have been told yet that it lacks this life
-                known = structs.replace(known, later_token=life.token, later_number=life.number)
-            self._remember(sender, group, known)
-            if raft.rests and raft.leader_id == sender:
-                self._node.sides[group - FIRST_SHARD_GROUP].stir()  # it leads no more, and nothing else would say so
-            raft.distrust(sender, knows_it=told.forgetful)
-            return
-        position = Position() if sender in self._node.members.without(group) else max(known.position, told.promised)
-        if sender in raft.distrusted:
-            if is_news:
-                log.warning("node %d has caught up in %s, and counts again", sender, group_name(group))
-            raft.trust(sender)
-            position = told.promised
-        self._remember(sender, group, Remembered(standing.starts[-1].token, standing.starts[-1].number, position))
-
-    def _remember(self, node: NodeId, group: GroupId, known: Remembered) -> None:
-        of_node = self._others.setdefault(node, {})
-        before = of_node.get(group)
-        if before == known:
-            return
-        of_node[group] = known
-        self._unsaved = True
-        if before is None or before.newest() != known.newest():
-            # A start is heard of once, and a copy is known by it.
-            self.keep_others(self.take_unsaved() or b"")
 
     # What this node has forgotten itself.
 
@@ -524,7 +295,7 @@ class Memory:
 
     def _follow(self) -> None:
         """Look at the groups in which this node has forgotten something: it may recollect, or be whole."""
-        for group, raft in self._awake():
+        for group, raft in awake_groups(self._node):
             forgotten = self._lives.forgotten
             if raft.forgetful and group not in forgotten:
                 # The leader has told of an entry that it had acknowledged.
@@ -559,11 +330,13 @@ class Memory:
 
     def _recollect(self, group: GroupId, raft: RaftNode) -> None:
         """See whether all voters that can be known were heard, or most have forgotten and were waited for."""
-        answers = {peer: told for peer in sorted(self._heard) if (told := self._answer(peer, group)) is not None}
+        answers = {
+            peer: told for peer in sorted(self.others.standings) if (told := self._answer(peer, group)) is not None
+        }
         halves = [half for half in (raft.conf.voters, raft.conf.outgoing) if half]
         # A node removed from the cluster has left the group; this node may have forgotten that as well.
-        gone = set(self._node.members.gone(MOST_GONE)).union(*(self._heard[peer].gone for peer in answers))
-        others = _voters(raft).union(*(told.voters for told in answers.values() if not told.has_left))
+        gone = set(self._node.members.gone(MOST_GONE)).union(*(self.others.standings[peer].gone for peer in answers))
+        others = voters_of(raft).union(*(told.voters for told in answers.values() if not told.has_left))
         # A node that has left may have seen others join.
         while more := {each for peer in others & answers.keys() for each in answers[peer].voters} - others:
             others |= more
@@ -598,7 +371,7 @@ class Memory:
 
     def _answer(self, peer: NodeId, group: GroupId) -> GroupStanding | None:
         """A node's last standing, if it has heard of this process."""
-        return self._heard_of[peer].get(group) if self._heard[peer].heard == self.token else None
+        return self.others.group_standings[peer].get(group) if self.others.standings[peer].heard == self.token else None
 
     def _say_what_is_lost(self, group: GroupId, floor: Position, *, is_remembered: bool) -> None:
         """`is_remembered`: all voters were heard, and one of them has forgotten nothing. Then most likely nothing is
@@ -620,14 +393,6 @@ class Memory:
         """The groups of this node in which it is forgetful: what it had promised at least."""
         of = {group for group, raft in self._rafts() if not raft.conf.is_unknown}
         return {GroupId(group): known for group, known in self._lives.forgotten.items() if group in of}
-
-    def known(self, node: NodeId, group: GroupId) -> Remembered:
-        """What another node is known to have promised in a group."""
-        return self._known(node, group, dict(self._rafts())[group])
-
-    def with_full_disks(self) -> list[NodeId]:
-        """The other nodes that report a full disk."""
-        return [peer for peer, standing in self._heard.items() if standing.disk_is_full]
 
     def is_forgetful(self, node: NodeId) -> bool:
         """Whether a node has forgotten something in any group, as far as this one knows."""
@@ -659,8 +424,3 @@ class Memory:
         assert self._lives.starts[-1].number <= self._lives.number
         for _, raft in self._rafts():
             assert not (raft.forgetful and raft.leader is not None and not raft.has_recollected)
-
-
-def _voters(raft: RaftNode) -> set[NodeId]:
-    """The voters of a group, with those that a change takes out which is not known to be committed."""
-    return {node for conf in (raft.conf, raft.applied_conf) for half in (conf.voters, conf.outgoing) for node in half}

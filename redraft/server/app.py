@@ -197,7 +197,7 @@ class App:
         kept: list[bytes] = []
         node.memory.keep_lives = kept.append
         node.memory.born_ns = directory.born_ns()
-        node.memory.keep_others = self._promises.keep
+        node.memory.others.keep = self._promises.keep
         places: dict[GroupId, Place] = {}
         self._storages = storages
 
@@ -336,14 +336,14 @@ class App:
                 self._migrations.kept.close_idle()
                 if self._settings.appendfsync == "everysec":
                     await trio.to_thread.run_sync(persistence.sync_if_needed)
-                if (promises := node.memory.take_unsaved()) is not None:
+                if (promises := node.memory.others.take_unsaved()) is not None:
                     self._promises.newest = promises
                     await trio.to_thread.run_sync(self._promises.write)
 
     def _close(self, node: Node, persistence: Persistence) -> None:
         flush_at_stop(node)
         persistence.sync_if_needed()
-        if (promises := node.memory.take_unsaved()) is not None:
+        if (promises := node.memory.others.take_unsaved()) is not None:
             self._promises.keep(promises)
 
 

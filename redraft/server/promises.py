@@ -1,4 +1,4 @@
-"""What a node remembers of others' promises (`node.memory`), written to its directory by more than one thread.
+"""What a node remembers of others' promises (`node.others`), written to its directory by more than one thread.
 
 A new start of another node is kept at once, by the main thread; how far the others are, by a thread now and then.
 Whoever writes last writes the newest.

@@ -431,9 +431,9 @@ def test_what_a_node_acknowledges_is_of_its_process_also_where_that_had_nothing_
 ) -> None:
     """Else it would be taken for one that has forgotten it."""
     node = fleet[1].node
-    assert node.memory.known(NodeId(3), FIRST_SHARD_GROUP) == Remembered()
+    assert node.memory.others.known(NodeId(3), FIRST_SHARD_GROUP) == Remembered()
     node.config.tables.append(node.config.table.after(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(3)))))
-    assert node.memory.known(NodeId(3), FIRST_SHARD_GROUP).token == fleet[3].node.run_id
+    assert node.memory.others.known(NodeId(3), FIRST_SHARD_GROUP).token == fleet[3].node.run_id
 
 
 def forget_commits(log: MemoryStorage, commit: int) -> None:

@@ -273,7 +273,7 @@ def test_where_most_have_forgotten_the_best_log_goes_on_and_it_is_said(caplog: p
     put_back_1 = fleet[1].copy()
     write(fleet, "c", 5)
     fleet.pass_time(300)
-    remembered = [fleet[node].node.memory.take_unsaved() for node in (1, 2)]
+    remembered = [fleet[node].node.memory.others.take_unsaved() for node in (1, 2)]
     for node in (1, 2, 3):
         fleet.kill(node)
     for node, put_back, promises in zip((1, 2), (put_back_1, put_back_2), remembered, strict=True):
@@ -342,7 +342,7 @@ def test_where_all_have_forgotten_a_little_all_go_on_with_the_best_log() -> None
         put_back[node] = fleet[node].copy()
         write(fleet, f"{node}-", 3)
     fleet.pass_time(300)
-    remembered = {node: fleet[node].node.memory.take_unsaved() for node in (1, 2, 3)}
+    remembered = {node: fleet[node].node.memory.others.take_unsaved() for node in (1, 2, 3)}
     for node in (1, 2, 3):
         fleet.kill(node)
     for node in (1, 2, 3):
@@ -391,7 +391,7 @@ def test_most_of_one_half_do_not_go_on_without_those_who_remember_in_the_other()
     fleet.cut(3)
     write(fleet, "b", 10)
     fleet.pass_time(300)
-    remembered = {node: fleet[node].node.memory.take_unsaved() for node in (1, 2)}
+    remembered = {node: fleet[node].node.memory.others.take_unsaved() for node in (1, 2)}
     for node in (1, 2, 3, 4):
         fleet.kill(node)
     fleet.cuts.clear()

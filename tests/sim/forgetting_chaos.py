@@ -155,10 +155,10 @@ class ForgettingChaos:
                 if other is None or not other.running or group not in dict(other.rafts()):
                     return False
                 memory = other.node.memory
-                known = memory.known(machine.id, group)
+                known = memory.others.known(machine.id, group)
                 if not has_forgotten(starts, int(group), known):
                     return False
-                other.disk.promises = memory.take_unsaved() or other.disk.promises
+                other.disk.promises = memory.others.take_unsaved() or other.disk.promises
         return True
 
 

@@ -278,7 +278,7 @@ class Machine:
             node.memory.keep_lives = disk.keep_lives
             if identity.founding:
                 node.founding.begin((each for each in identity.first_voters if each != identity.node), disk.founded)
-            node.memory.keep_others = disk.keep_promises
+            node.memory.others.keep = disk.keep_promises
             add_groups(
                 node, self.id, logs, shards, config=self._raft_config(settings), level=self.level,
                 adapt=self._watch, make_shard=partial(WatchedShard, self), open_shard=self._open_shard,
@@ -825,7 +825,7 @@ class Machine:
         node = self.node
         node.raft_clock.tick()
         self.keeper.look()
-        if self.random.random() < KEEP_PART and (promises := node.memory.take_unsaved()) is not None:
+        if self.random.random() < KEEP_PART and (promises := node.memory.others.take_unsaved()) is not None:
             self.disk.promises = promises
         if node.members.was_removed():
             self.outcast = True

@@ -81,7 +81,7 @@ MUTATIONS = (
          "        if False:\n            return self._forgetting.may_vote_for"),
     )),
     Mutation("forgetful-is-believed", "nobody looks whether a node comes back with less than it had promised", (
-        ("node/memory.py", "if told.forgetful or has_forgotten(standing.starts, group, known):", "if told.forgetful:"),
+        ("node/others.py", "if told.forgetful or has_forgotten(standing.starts, group, known):", "if told.forgetful:"),
         ("node/memory.py", "and has_forgotten(self._lives.starts, told.group, told.of_you):", "and False:"),
     ), only="betray"),
     Mutation("copies-are-let-in", "a second copy of a directory is let in beside the first", (

@@ -242,7 +242,7 @@ class World:
         self.node.memory.read(self.lives, self.promises)
         self.node.memory.born_ns = self.born_ns
         self.node.memory.keep_lives = lambda data: setattr(self, "lives", data)
-        self.node.memory.keep_others = lambda data: setattr(self, "promises", data)
+        self.node.memory.others.keep = lambda data: setattr(self, "promises", data)
         self.storages = {FIRST_SHARD_GROUP: self.image}
         self._add_groups(self.storages)
         begin_to_serve(self.node, self._write)
@@ -274,7 +274,7 @@ class World:
     def restart(self) -> None:
         """Lose the process and all its memory, and start again from the log and the image."""
         if not self._is_put_back:
-            self.promises = self.node.memory.take_unsaved() or self.promises
+            self.promises = self.node.memory.others.take_unsaved() or self.promises
         self._is_put_back = False
         for client in list(self.clients.values()):
             client.closed = True
