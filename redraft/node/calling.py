@@ -79,7 +79,7 @@ class Caller(Protocol):
     def meets_older(self) -> bool:
         """Whether the cluster may have nodes of versions that know no introductions."""
 
-    def refusal(self, peer: NodeId, incarnation: str, life: str) -> str:
+    def refusal(self, peer: NodeId, incarnation: str, run_id: str) -> str:
         """Why the one that has answered is not the one that is called; empty if it is."""
 
     def on_accepted(self, peer: NodeId) -> None:
@@ -116,8 +116,8 @@ class NodeCaller:
     def meets_older(self) -> bool:
         return self._node.config.table.level < INTRODUCTIONS
 
-    def refusal(self, peer: NodeId, incarnation: str, life: str) -> str:
-        return self._node.members.refusal(peer, incarnation) or self._node.door.another_is_here(peer, life)
+    def refusal(self, peer: NodeId, incarnation: str, run_id: str) -> str:
+        return self._node.members.refusal(peer, incarnation) or self._node.door.another_is_here(peer, run_id)
 
     def on_accepted(self, peer: NodeId) -> None:
         self._node.founding.on_let_in(peer)
@@ -171,7 +171,7 @@ class Call:
         incarnation, its_told = reply[1].decode("latin-1"), reply[3] if parts == 4 else None
         if not is_proof(caller.cluster, b"answers", incarnation, hello, its_told, reply[2]):
             raise GreetingError("it does not know the cluster's secret (without cluster-secret: the password)")
-        if refusal := caller.refusal(self._peer, incarnation, decode_introduction(its_told).life):
+        if refusal := caller.refusal(self._peer, incarnation, decode_introduction(its_told).run_id):
             raise GreetingError(refusal)
         self._proven = True
         own = caller.incarnation

@@ -2,21 +2,21 @@
 
 It may be of the cluster no more, or have lost its data: it is told so, and stops. It may be one that nobody has
 admitted. And it may be there already: a directory that was copied and started beside the first is the same node twice,
-with one vote that is given twice and one log that is acknowledged twice. Each process draws a name, its *life*, when it
-starts; of two lives of one node the one that has the place here keeps it while it is heard, and the other is told to
-stop.
+with one vote that is given twice and one log that is acknowledged twice. Each process draws a name, its *run id*, when
+it starts; of two processes of one node the one that has the place here keeps it while it is heard, and the other is
+told to stop.
 
 Whether a node is alive cannot be told from its connection, which may outlast its machine, nor from what arrives, which
 may have been on its way for long. So nodes send each other *beats*, twice a second, and echo them at once: an echo
-proves that its sender was there after the beat had left. A process that arrives while another life has a link waits
+proves that its sender was there after the beat had left. A process that arrives while another one has a link waits
 until that one has echoed a beat sent long enough after the arrival: then both are there at once, and it is refused. Or
 until no new echo has come for long enough: then it is not there. The latter is counted in this node's own ticks: after
 a pause, what was sent meanwhile has not been read yet. A node that was started again has broken its connections, and
 does not wait.
 
-Nodes also tell each other which lives they hear, so that two copies which are heard by different nodes (the network is
-cut between some, or it was when the second started) are found out as soon as those hear each other. Then the life that
-more nodes hear stays, and of two that as many hear one of them, the same for all.
+Nodes also tell each other which processes they hear, so that two copies which are heard by different nodes (the network
+is cut between some, or it was when the second started) are found out as soon as those hear each other. Then the process
+that more nodes hear stays; a tie is decided by the run ids, the same way at all nodes.
 
 What is left out: a copy that sees nobody who sees the first one. It cannot be told from a node that was started again,
 and a node alone cannot know of its copies at all.
@@ -97,7 +97,7 @@ class _Contender(NamedTuple):
 class _Said(NamedTuple):
     """What a node has said about which others it hears."""
 
-    lives: dict[NodeId, str]
+    run_ids: dict[NodeId, str]
     at: int
     """A tick of this node that is known to precede the report."""
 
@@ -121,7 +121,7 @@ class Door:
         self._beat_due = 0
         self._told_of_foreign = False
         self._silent: set[NodeId] = set()
-        """The nodes that have a link to this one but show no sign of life on it."""
+        """The nodes that have a link to this one but show no sign on it that they are there."""
 
     def on_foreign_node(self, session: Session, cluster_id: bytes) -> None:
         """Log, once, that a node of another cluster takes this one for a member."""
@@ -142,39 +142,39 @@ class Door:
         refusal = node.members.refusal(peer, incarnation)
         if refusal:
             raise self._outcast(session, refusal)
-        life = decode_introduction(hello.introduction).life
+        run_id = decode_introduction(hello.introduction).run_id
         if purpose == b"SNAPSHOT" and node.receive_snapshot is not None:
-            if here := self.another_is_here(peer, life):
+            if here := self.another_is_here(peer, run_id):
                 raise CommandError(f"{REFUSED}{here}")
             session.link = node.receive_snapshot(session, peer)
             return OK
         if purpose == b"PULSE":
-            if here := self.another_is_here(peer, life):
+            if here := self.another_is_here(peer, run_id):
                 raise CommandError(f"{REFUSED}{here}")
             node.incoming.accept_pulse(session, PulseLink(node, peer))
             return OK
         if purpose != b"FRAMES":
             raise CommandError(f"{REFUSED}it wants to send something unknown")
-        contender = _Contender(session, IncomingLink(node, peer, life, hello.at, hello.at_ns), address)
-        if self._rival(peer, life) is not None or self._elsewhere(peer, life):
+        contender = _Contender(session, IncomingLink(node, peer, run_id, hello.at, hello.at_ns), address)
+        if self._rival(peer, run_id) is not None or self._elsewhere(peer, run_id):
             self._contenders[contender] = None
             node.desk.block(session, Blocked("peer", on_cancel=lambda: self._forget(contender)))
             return NO_REPLY
         self._let_in(contender)
         return OK
 
-    def another_is_here(self, peer: NodeId, life: str) -> str:
+    def another_is_here(self, peer: NodeId, run_id: str) -> str:
         """The refusal for a process while another one has the link of its node; empty if there is none."""
-        if self._rival(peer, life) is not None:
+        if self._rival(peer, run_id) is not None:
             return f"node {peer} runs twice: another process that is node {peer} has a link to here"
-        if others := self._elsewhere(peer, life):
+        if others := self._elsewhere(peer, run_id):
             return f"node {peer} runs twice: another process that is node {peer} has a link to node {min(others)}"
         return ""
 
-    def _rival(self, peer: NodeId, life: str) -> IncomingLink | None:
+    def _rival(self, peer: NodeId, run_id: str) -> IncomingLink | None:
         """The link of another process that runs as the same node, if that is there."""
         link = self._node.incoming.link_of(peer)
-        if link is None or not link.life or not life or link.life == life:
+        if link is None or not link.run_id or not run_id or link.run_id == run_id:
             return None
         return link if self._is_there(link) else None
 
@@ -182,25 +182,25 @@ class Door:
         """Whether the other end of a link may be there: it has shown it, or has had no time to."""
         return self.now - link.silent_from < self._ticks(SILENCE_MS)
 
-    def _elsewhere(self, peer: NodeId, life: str) -> dict[NodeId, _Said]:
+    def _elsewhere(self, peer: NodeId, run_id: str) -> dict[NodeId, _Said]:
         """Which nodes that are heard here say that they hear another process of that node, and what they say."""
         found: dict[NodeId, _Said] = {}
         for each, said in self._said.items():
             link = self._node.incoming.link_of(each)
-            if life and said.lives.get(peer, life) != life and link is not None and self._is_there(link):
+            if run_id and said.run_ids.get(peer, run_id) != run_id and link is not None and self._is_there(link):
                 found[each] = said
         return found
 
-    def _rank(self, peer: NodeId, life: str) -> tuple[int, list[int]]:
+    def _rank(self, peer: NodeId, run_id: str) -> tuple[int, list[int]]:
         """The rank of a process among those of one node: how many nodes hear it, and, where that is equal, its name."""
         link = self._node.incoming.link_of(peer)
-        here = link is not None and link.life == life
-        count = here + sum(said.lives.get(peer) == life for said in self._said.values())
-        return count, [-code for code in life.encode()]
+        here = link is not None and link.run_id == run_id
+        count = here + sum(said.run_ids.get(peer) == run_id for said in self._said.values())
+        return count, [-code for code in run_id.encode()]
 
-    def _is_outranked(self, peer: NodeId, life: str, others: Iterable[str]) -> bool:
+    def _is_outranked(self, peer: NodeId, run_id: str, others: Iterable[str]) -> bool:
         """Whether another process of the same node is to stay, and this one is not."""
-        return any(self._rank(peer, other) > self._rank(peer, life) for other in others)
+        return any(self._rank(peer, other) > self._rank(peer, run_id) for other in others)
 
     def _let_in(self, contender: _Contender) -> None:
         self._node.members.announced_addresses[contender.link.peer] = contender.address
@@ -224,20 +224,20 @@ class Door:
     def _beat(self) -> None:
         """Say to all others that this node is there, and whom it hears."""
         node, now_ns = self._node, self._node.clock.monotonic_ns()
-        lives: dict[NodeId, str] = {}
+        run_ids: dict[NodeId, str] = {}
         for peer in node.incoming.linked_from():
             link = node.incoming.link_of(peer)
             if link is None:
                 continue
-            if link.life and link.is_fresh(now_ns):
-                lives[peer] = link.life
+            if link.run_id and link.is_fresh(now_ns):
+                run_ids[peer] = link.run_id
             if link.beat:
                 node.peers.echo(peer, link.beat)
         self._beats_ns.setdefault(self.now, now_ns)
         if len(self._beats_ns) > BEATS_KEPT:
             del self._beats_ns[min(self._beats_ns)]
         self._beat_due = self.now + max(1, BEAT_MS // node.settings.heartbeat_interval)
-        node.peers.keep_alive(lives, self._first_beat + self.now)
+        node.peers.keep_alive(run_ids, self._first_beat + self.now)
 
     # As things happen.
 
@@ -263,8 +263,8 @@ class Door:
             self._listen(peer, link)
             if self._node.liveness.excuses(peer):
                 link.silent_from = self.now
-            lives = [said.lives[peer] for said in self._proven(peer, link.life, link.since)]
-            if self._is_outranked(peer, link.life, lives):
+            run_ids = [said.run_ids[peer] for said in self._proven(peer, link.run_id, link.since)]
+            if self._is_outranked(peer, link.run_id, run_ids):
                 self._node.often.warning(log, peer, "node %d runs twice: the link of one of its processes is cut", peer)
                 incoming.cut([peer])
         self.step()
@@ -272,7 +272,7 @@ class Door:
     def _listen(self, peer: NodeId, link: IncomingLink) -> None:
         """Update which nodes are silent. This is shown to operators, so a pulse is no excuse. (Older versions echo
         nothing.)"""
-        silent = bool(link.life) and self.now - max(link.alive_at, link.since) >= self._ticks(SILENCE_MS)
+        silent = bool(link.run_id) and self.now - max(link.alive_at, link.since) >= self._ticks(SILENCE_MS)
         if silent == (peer in self._silent):
             return
         address = self._node.members.address(peer)
@@ -301,10 +301,10 @@ class Door:
         if link.alive_at < at <= self.now:
             link.alive_at, link.alive_ns = at, self._beats_ns.get(at, link.alive_ns)
             link.silent_from = self.now  # however late it is, later echoes may follow it
-        if frame.lives is not None:
+        if frame.run_ids is not None:
             # Of itself it cannot know.
-            lives = {peer: life for peer, life in frame.lives.items() if peer != sender}
-            self._said[sender] = _Said(lives, link.alive_at)
+            run_ids = {peer: run_id for peer, run_id in frame.run_ids.items() if peer != sender}
+            self._said[sender] = _Said(run_ids, link.alive_at)
         if self._contenders:
             self.step()
 
@@ -315,9 +315,9 @@ class Door:
         self._beat()
         self.step()
 
-    def _proven(self, peer: NodeId, life: str, since: int) -> list[_Said]:
-        """The reports of nodes that heard another life of a node after a tick in which this life was running too."""
-        return [said for said in self._elsewhere(peer, life).values() if said.at - since >= self._ticks(ELSEWHERE_MS)]
+    def _proven(self, peer: NodeId, run_id: str, since: int) -> list[_Said]:
+        """The reports of nodes that heard another process of a node after a tick in which this one was running too."""
+        return [said for said in self._elsewhere(peer, run_id).values() if said.at - since >= self._ticks(ELSEWHERE_MS)]
 
     def step(self) -> None:
         """Let in or refuse those that wait, if what was heard or the time that has passed decides it."""
@@ -325,17 +325,17 @@ class Door:
             if contender not in self._contenders:
                 continue  # what was done for another has let it in
             peer, link = contender.link.peer, contender.link
-            rival = self._rival(peer, link.life)
-            if rival is None and not self._elsewhere(peer, link.life):
+            rival = self._rival(peer, link.run_id)
+            if rival is None and not self._elsewhere(peer, link.run_id):
                 self._open(contender)
                 continue
-            lives = [said.lives[peer] for said in self._proven(peer, link.life, link.since)]
+            run_ids = [said.run_ids[peer] for said in self._proven(peer, link.run_id, link.since)]
             if rival is not None and rival.alive_at - link.since >= self._ticks(HEARD_MS):
-                lives.append(rival.life)
-            if self._is_outranked(peer, link.life, lives):
+                run_ids.append(rival.run_id)
+            if self._is_outranked(peer, link.run_id, run_ids):
                 self._forget(contender)
                 self._node.desk.unblock(contender.session, self._twice(contender.session, peer))
-            elif lives:
+            elif run_ids:
                 self._open(contender)
 
     def _open(self, contender: _Contender) -> None:

@@ -220,7 +220,7 @@ class Incoming:
         node, is_late = self._node, False
         if frame.clocks is not None:
             link = self._links.get(sender)
-            is_late = link is not None and bool(link.life) and not link.is_fresh(node.clock.monotonic_ns())
+            is_late = link is not None and bool(link.run_id) and not link.is_fresh(node.clock.monotonic_ns())
             for side in node.awake:
                 side.clocks.on_word(sender, frame.clocks.of(side.shard.group), is_late=is_late)
         node.liveness.on_frame(sender)

@@ -60,11 +60,11 @@ class Host(Protocol):
 class IncomingLink:
     """What another node says, once it has proved who it is."""
 
-    def __init__(self, node: Host, peer: NodeId, life: str = "", at: int = 0, at_ns: int = 0) -> None:
+    def __init__(self, node: Host, peer: NodeId, run_id: str = "", at: int = 0, at_ns: int = 0) -> None:
         """`at`, `at_ns`: when the other node is known to have been there."""
         self._node = node
         self.peer = peer
-        self.life = life
+        self.run_id = run_id
         """The name of the other node's process; empty for an older version."""
         self.since = self.silent_from = node.door.now
         """The tick (see `door`) in which the link began, and the tick from which silence counts: when it was admitted,

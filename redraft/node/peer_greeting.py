@@ -80,7 +80,7 @@ def _stretched(password: bytes, cluster_id: str) -> bytes:
 class Introduction(msgspec.Struct, frozen=True, array_like=True):
     """What a node tells of itself beside its name; each proves its own with the rest."""
 
-    life: str = ""
+    run_id: str = ""
     """Drawn at each start: two processes that are one node, by their directories, are told apart by it."""
 
 

@@ -130,8 +130,8 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
     """Changes of the config table that the sender asks for."""
     clocks: ClockWord | None = None
     """The sender's clocks, added a few times a second to a frame that leaves anyway."""
-    lives: dict[NodeId, str] | None = None
-    """Which nodes the sender hears, and which life of each (see `door`); None where nothing is said of that."""
+    run_ids: dict[NodeId, str] | None = None
+    """Which nodes the sender hears, and the run id of each (see `door`); None where nothing is said of that."""
     beat: int = 0
     """To be sent back as an echo."""
     echo: int = 0
@@ -207,7 +207,7 @@ class Peers:
         """The frames that are full, in order; they leave before the current one."""
         self._untold: set[NodeId] = set()
         """Nodes whose next frame tells what this node's clocks show."""
-        self._lives: dict[NodeId, str] | None = None
+        self._run_ids: dict[NodeId, str] | None = None
         self._beat = 0
         self._echoes: dict[NodeId, int] = {}
 
@@ -340,9 +340,9 @@ class Peers:
         if queue is not None:
             queue.proposals.append(proposal)
 
-    def keep_alive(self, lives: dict[NodeId, str], beat: int) -> None:
+    def keep_alive(self, run_ids: dict[NodeId, str], beat: int) -> None:
         """Send every node a frame with the next tick, if only to report which nodes this one hears."""
-        self._lives, self._beat = lives, beat
+        self._run_ids, self._beat = run_ids, beat
 
     def echo(self, peer: NodeId, beat: int) -> None:
         """Send a node's beat back to it."""
@@ -365,14 +365,14 @@ class Peers:
         self._full.clear()
         self._sizes.clear()
         untold = self._untold
-        for peer in self._links if self._frames or self._echoes or self._lives is not None else ():
+        for peer in self._links if self._frames or self._echoes or self._run_ids is not None else ():
             frame, echo = self._frames.pop(peer, None), self._echoes.pop(peer, 0)
             if frame is None:
-                if self._lives is None and not echo:
+                if self._run_ids is None and not echo:
                     continue
                 frame = _empty()
-            if self._lives is not None or echo:
-                frame = structs.replace(frame, lives=self._lives, beat=self._beat, echo=echo)
+            if self._run_ids is not None or echo:
+                frame = structs.replace(frame, run_ids=self._run_ids, beat=self._beat, echo=echo)
             offered = self._offered.pop(peer, None)
             if offered is not None and not frame.standings:
                 frame.standings.append(offered)
@@ -380,5 +380,5 @@ class Peers:
                 untold.discard(peer)
                 frame = structs.replace(frame, clocks=word())
             frames.append((peer, _encode(frame)))
-        self._lives, self._beat = None, 0
+        self._run_ids, self._beat = None, 0
         return frames

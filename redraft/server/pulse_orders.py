@@ -36,7 +36,7 @@ class Orders(msgspec.Struct, frozen=True):
         """As `node.peer_greeting` has it."""
         return Cluster(self.cluster_id, self.secret, self.password)
 
-    def refusal(self, peer: NodeId, incarnation: str, life: str) -> str:
+    def refusal(self, peer: NodeId, incarnation: str, run_id: str) -> str:
         """Refuse no peer: any node that knows the secret may receive the pulse."""
         return ""
 

@@ -32,17 +32,17 @@ def fleet() -> Fleet:
     return fleet
 
 
-def node(number: int, life: str, incarnation: str = "same", **settings: object) -> World:
+def node(number: int, run_id: str, incarnation: str = "same", **settings: object) -> World:
     """A process that is that node, by its directory."""
     members = SnapshotMeta(conf=ConfState(voters=(NodeId(1), TWO, THREE)))  # else it would found a cluster of its own
     world = World(node_id=number, start=members, **settings)
-    world.node.door.introduction = Introduction(life)
+    world.node.door.introduction = Introduction(run_id)
     world.node.members.incarnation = incarnation
     world.node.members.address_here = f"10.0.0.{number}:7000"
     return world
 
 
-def pass_ticks(world: World, milliseconds: int, *speaking: Client, lives: dict[NodeId, str] | None = None) -> None:
+def pass_ticks(world: World, milliseconds: int, *speaking: Client, run_ids: dict[NodeId, str] | None = None) -> None:
     """Time passes; those who speak are there: they echo beats, and say whom they hear."""
     for ticks in range(milliseconds // TICK_MS):
         world.clock.ns += TICK_MS * 1_000_000
@@ -51,7 +51,7 @@ def pass_ticks(world: World, milliseconds: int, *speaking: Client, lives: dict[N
         if ticks % 4 == 3:
             for client in speaking:
                 if not client.closed:
-                    speak(client, lives)
+                    speak(client, run_ids)
 
 
 def answer_of(client: Client) -> str:
@@ -74,7 +74,7 @@ def test_the_second_copy_of_a_directory_is_told_to_stop_and_the_first_keeps_its_
     told = answer_of(second)
     assert told.startswith(f"{OUTCAST}node 2 runs already, at 10.0.0.2:7000: of two copies of a directory only one may")
     assert not first.closed
-    assert here.node.incoming.link_of(TWO).life == "first"
+    assert here.node.incoming.link_of(TWO).run_id == "first"
 
 
 def test_an_outcast_stops_only_when_the_other_has_proved_who_it_is(fleet: Fleet) -> None:
@@ -124,7 +124,7 @@ def test_who_gives_up_waiting_leaves_nothing_behind(fleet: Fleet) -> None:
     first = greet(node(2, "first"), here)
     greet(node(2, "second"), here).hang_up()
     pass_ticks(here, 3000, first)
-    assert here.node.incoming.link_of(TWO).life == "first"
+    assert here.node.incoming.link_of(TWO).run_id == "first"
 
 
 def test_what_was_sent_while_this_node_slept_counts(fleet: Fleet) -> None:
@@ -228,9 +228,9 @@ def test_a_copy_is_refused_also_by_who_does_not_hear_the_first(fleet: Fleet, thi
     here = fleet[1]
     speak(third, {TWO: "first"})
     second = greet(node(2, "second"), here)
-    pass_ticks(here, 2400, third, lives={TWO: "first"})
+    pass_ticks(here, 2400, third, run_ids={TWO: "first"})
     assert answer_of(second) == "", "what the third says may be of before"
-    pass_ticks(here, 1000, third, lives={TWO: "first"})
+    pass_ticks(here, 1000, third, run_ids={TWO: "first"})
     assert answer_of(second).startswith(f"{OUTCAST}node 2 runs already")
 
 
@@ -304,7 +304,7 @@ def test_whom_a_node_hears_is_said_when_it_changes(fleet: Fleet) -> None:
     def said() -> dict[NodeId, str] | None:
         frames = [decode_frame(data) for to, data in fleet[1].frames if to == THREE]
         fleet[1].frames.clear()
-        return frames[-1].lives if frames else None
+        return frames[-1].run_ids if frames else None
 
     fleet[1].tick()
     fleet[1].frames.clear()

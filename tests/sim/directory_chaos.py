@@ -170,7 +170,7 @@ class DirectoryChaos:
             return False
         others = [self._cluster.machine_of(node) for node in self._cluster.members() if node != machine.id]
         links = [each.node.incoming.link_of(machine.id) for each in others if each is not None and each.up]
-        return all(link is not None and link.life == machine.node.door.introduction.life for link in links)
+        return all(link is not None and link.run_id == machine.node.door.introduction.run_id for link in links)
 
     def _leave_one_behind(self, machine: Machine, then: Callable[[], None]) -> None:
         """A follower is cut off while a machine goes on acknowledging. `then` comes when it is back, and the leader is

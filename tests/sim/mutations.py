@@ -85,7 +85,7 @@ MUTATIONS = (
         ("node/memory.py", "and has_forgotten(self._lives.starts, told.group, told.of_you):", "and False:"),
     ), only="betray"),
     Mutation("copies-are-let-in", "a second copy of a directory is let in beside the first", (
-        ("node/door.py", "if self._rival(peer, life) is not None or self._elsewhere(peer, life):", "if False:"),
+        ("node/door.py", "if self._rival(peer, run_id) is not None or self._elsewhere(peer, run_id):", "if False:"),
     ), only="copy"),
     Mutation("overtaken-goes-on", "a process whose place a copy has had goes by what it had heard before", (
         ("node/memory.py", "and is_overtaken(self._lives.starts, told.of_you):", "and False:"),

@@ -39,9 +39,9 @@ def beat_of(world: World, to: int) -> int:
     return beats[-1] if beats else 0
 
 
-def speak(client: Client, lives: dict[NodeId, str] | None = None, *, echo: int | None = None) -> None:
+def speak(client: Client, run_ids: dict[NodeId, str] | None = None, *, echo: int | None = None) -> None:
     """Say something, as a node does that is there: whom it hears, and the last beat that it has heard."""
     assert client.session.link is not None
     beat = beat_of(client.world, client.session.link.peer) if echo is None else echo
-    client.send(framed(encode_frame(Frame(lives=lives, beat=1, echo=beat))))
+    client.send(framed(encode_frame(Frame(run_ids=run_ids, beat=1, echo=beat))))
     client.world.settle()
