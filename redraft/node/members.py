@@ -44,7 +44,7 @@ class KnowsPromises(Protocol):
 
 
 class Remembers(Protocol):
-    """Knows what other nodes have promised."""
+    """Knows which nodes have forgotten something."""
 
     @property
     def others(self) -> KnowsPromises: ...
