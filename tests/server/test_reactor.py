@@ -370,9 +370,9 @@ def test_a_client_that_stops_sending_as_its_last_command_is_executed_gets_the_re
     house.reactor._epoll.register(here, select.EPOLLIN)
     house.reactor.acceptor.open(here, ("a", "b"), unix=False)
     house.world.clock.look_ns = 10_000_000  # a turn is over after each command
-    there.sendall(b"PING\r\nPING\r\n")
+    there.sendall(b"SELECT 1\r\nPING\r\n")
     house.reactor.tick(house.reactor._epoll.poll(0))
-    assert there.recv(100) == b"+PONG\r\n"
+    assert there.recv(100) == b"+OK\r\n"
     there.shutdown(socket.SHUT_WR)
     house.reactor.tick(house.reactor._epoll.poll(0))
     assert there.recv(100) == b"+PONG\r\n"
