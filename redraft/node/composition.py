@@ -43,6 +43,7 @@ from redraft.node.incoming import Incoming
 from redraft.node.input import Input
 from redraft.node.leadership import Leadership
 from redraft.node.liveness import Liveness
+from redraft.node.log_damage import LogRepair
 from redraft.node.members import Members
 from redraft.node.membership import Membership
 from redraft.node.memory import Memory
@@ -127,6 +128,7 @@ def new_node(settings: Settings, clock: Clock, random: Random, table: CommandTab
     node.incoming = Incoming(node)
     node.door = Door(node)
     node.memory = Memory(node)
+    node.log_repair = LogRepair(node)
     node.membership = Membership(node)
     node.placing = Placing(node)
     node.balance = Balance(node)
@@ -392,10 +394,13 @@ def begin_to_serve(node: Node, persist: Callable[[list[Persist]], None]) -> None
 
 def flush_at_stop(node: Node) -> None:
     """Flush the shards of a node that has stopped serving. After SHUTDOWN NOSAVE only those are flushed whose log has a
-    gap, which the next start would refuse. Raises StorageError."""
+    gap: until it is closed, the next start would find the damaged log. Raises StorageError."""
     request = node.shutdown_requested
-    due = node.sides if request is None or request.flush else []
+    for side in node.sides if request is None or request.flush else []:
+        side.flusher.run_to_end()
     # The end of one shard's flush may find the damage of another's log.
-    while due := due or [side for side in node.sides if side.flusher.gap_end]:
-        due[0].flusher.run_to_end()
-        due = due[1:]
+    while node.log_repair.has_gaps():
+        node.log_repair.close_gaps()
+        for side in node.sides:
+            if side.flusher.gap_end:
+                side.flusher.run_to_end()

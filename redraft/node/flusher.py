@@ -102,6 +102,9 @@ class ShardStorage(Protocol):
     def compact_log(self, index: Index) -> None:
         """Let go of the log up to and including `index`."""
 
+    def drop_log(self, first: Index) -> None:
+        """Let go of the log from `first` on, since damage has cost some of those entries."""
+
     def digest(self) -> Callable[[], ImageDigest]:
         """A digest of the image as it is now; what is returned computes it. Slow; in any thread."""
 
@@ -207,14 +210,18 @@ class Flusher:
         self.gap_end = end
         self._wanted = True
 
+    def drop_log(self, first: Index) -> None:
+        """Let go of the log from `first` on, which is not applied, and which Raft has dropped. Raises StorageError."""
+        self._storage.drop_log(first)
+
     def uses_image(self) -> bool:
         """Whether something in another thread works on the image."""
         return self.phase is Phase.FINISHING or self._digests > 0
 
     def step(self) -> None:
         """A tick's share of the work."""
-        if self._shard.raft.installs:
-            # The image is about to be replaced: nothing may begin to use it.
+        if self._shard.raft.installs and not self.gap_end:
+            # The image is about to be replaced: nothing may begin to use it. (That waits for the repair of a log.)
             return
         if self.phase is Phase.IDLE and (self._wanted or self._due()):
             self._begin()

@@ -75,7 +75,7 @@ class Lives(msgspec.Struct):
     left: dict[int, Had] = {}
     """What the node had in each group that it was taken out of."""
     put_back: set[int] = set()
-    """The groups in `forgotten` for which the whole disk was put back to an older state."""
+    """The groups in `forgotten` for which the whole disk was put back to an older state, or damage cost entries."""
     caught_up_to: int = 0
     """The last index of the config group's log when the node last caught up there after it had forgotten something; 0
     if it never did, or an older version ran then."""
@@ -245,6 +245,25 @@ class Memory:
     def _follow_later_life(self, number: int) -> None:
         """Begin a life after that of another process, which may have promised anything in any group."""
         self._doubt_all(self._ends())
+        self._begin_life_after(number)
+        log.error(
+            "others know of a start of this node that its directory lacks: that was put back, or a copy of it has run"
+            " meanwhile. It gives no vote, and does not count, until it has heard all others and caught up"
+        )
+
+    def on_entries_dropped(self, group: GroupId, had: Position) -> None:
+        """This node has dropped entries of a group that it could not read; `had` is the term and the last index that it
+        had. It is as if its disk had been put back, and it had been started again: what others have told so far may be
+        older than what it has acknowledged. This is durable when it returns. Raises StorageError."""
+        lives = self._lives
+        before = lives.forgotten.get(group, NEW)
+        number, position = max(before.number, lives.number), max(before.position, had)
+        lives.forgotten[group] = Remembered(number=number, position=position)
+        lives.put_back.add(int(group))
+        self._begin_life_after(lives.number)
+
+    def _begin_life_after(self, number: int) -> None:
+        """Begin a new life, in which this node has to hear everybody again wherever it has forgotten something."""
         number = max(number, self._lives.number) + 1
         self._add_life(f"{self._node.run_id}.{number}", number)
         self._forgetful_ticks = 0
@@ -254,10 +273,6 @@ class Memory:
         for side in self._node.sides:
             side.stir()
         self._keep_lives()
-        log.error(
-            "others know of a start of this node that its directory lacks: that was put back, or a copy of it has run"
-            " meanwhile. It gives no vote, and does not count, until it has heard all others and caught up"
-        )
         self._tell_all()
 
     # What this node has forgotten itself.

@@ -89,6 +89,11 @@ class Node(Side):
         if self.loading and not hasattr(self, "shard"):
             return []
         self._hand_on()
+        if self.log_repair.is_under_way:
+            if not self.log_repair.may_end():
+                self.speak()
+                return []
+            self.on_persisted(self.log_repair.end())
         persists = []
         if self.config.raft.has_ready() and (ready := self.changes.drive_raft()) is not None:
             persists.append(Persist(self.config.group, self.config.raft, ready))
@@ -110,7 +115,10 @@ class Node(Side):
                 side.forwarding.step()
 
     def on_persisted(self, persists: list[Persist]) -> None:
-        """What `drive_raft` returned is durable."""
+        """What `drive_raft` returned is durable; while the log is being repaired, only when that has ended."""
+        if self.log_repair.is_under_way:
+            self.log_repair.hold(persists)
+            return
         for group, raft, ready in persists:
             self.peers.send_raft(group, ready.messages)
             raft.advance(ready)
@@ -122,7 +130,8 @@ class Node(Side):
     def speak(self) -> None:
         """Send the Raft messages that need not wait for the persist under way. A node whose disk hangs stops sending
         them, so that the others take it for dead."""
-        if self.clock.monotonic_ns() - self._persists_since_ns >= self.settings.node_stall_timeout * 1_000_000:
+        since_ns = max(self._persists_since_ns, self.log_repair.began_ns)
+        if self.clock.monotonic_ns() - since_ns >= self.settings.node_stall_timeout * 1_000_000:
             return
         self.peers.send_raft(self.config.group, self.config.raft.take_urgent())
         for side in self.awake:
@@ -149,10 +158,14 @@ class Node(Side):
 
     def has_writes(self) -> bool:
         """Whether something waits to be proposed, and may be."""
-        return not self.loading and True in [side.shard.may_propose() for side in self.visited]
+        if self.loading or self.log_repair.is_under_way:
+            return False
+        return True in [side.shard.may_propose() for side in self.visited]
 
     def wants_tick(self) -> bool:
         """Whether another tick should follow at once."""
+        if self.log_repair.is_under_way and not self.log_repair.may_end():
+            return self.has_rest() or True in [side.flusher.active() for side in self.visited]
         return self.has_rest() or (not self.loading and True in [side.replica.wants_tick() for side in self.visited])
 
     def raft_tick(self) -> None:

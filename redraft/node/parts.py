@@ -40,6 +40,7 @@ from redraft.node.input import Input
 from redraft.node.jobs import Jobs
 from redraft.node.leadership import Leadership
 from redraft.node.liveness import Liveness
+from redraft.node.log_damage import LogRepair
 from redraft.node.members import Members
 from redraft.node.membership import Membership
 from redraft.node.memory import Memory
@@ -136,6 +137,7 @@ class Parts:
     members: Members
     membership: Membership
     memory: Memory
+    log_repair: LogRepair
     moving: Moving
     settling: Settling
     pace: Pace

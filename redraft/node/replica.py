@@ -73,6 +73,12 @@ class Persist(NamedTuple):
         return any(entry.kind is EntryKind.CHANGE for entry in self.ready.entries)
 
 
+class Repairs(Protocol):
+    """Repairs a damaged log store; no Ready is taken meanwhile."""
+
+    is_under_way: bool
+
+
 class Host(Protocol):
     """What this module needs from the node."""
 
@@ -102,6 +108,9 @@ class Host(Protocol):
     durability_waits: DurabilityWaits
     wanting_snapshot: list[NodeId]
     watches: Watches
+
+    @property
+    def log_repair(self) -> Repairs: ...
 
     def follow_slots(self) -> None: ...
 
@@ -175,7 +184,7 @@ class Replica:
             self._let_go()
         self.propose()
         self._is_behind = False
-        while raft.has_ready():
+        while raft.has_ready() and not node.log_repair.is_under_way:
             self.has_moved = True
             if self._applied_ms == node.steady_ms and self._is_late():
                 self._is_behind = True

@@ -1,10 +1,10 @@
 """What nodes tell each other of promises: how far the teller is, and how far the receiver had been.
 
 A *life* is one run of a node's process, known by a token that is drawn at its start. (A process that is overtaken by a
-copy of its directory begins another life, as if it had been started again: see `memory`.) A node keeps the tokens of
-its last starts, each with how far its groups' logs went then (`Start`), and tells them. So a copy of a directory is
-known by a start that the node has had and the copy has not, and a disk that was put back or has lost writes by what the
-log had at the first start after a life, when more had been promised in it.
+copy of its directory, or drops entries of a damaged log, begins another life, as if it had been started again: see
+`memory`.) A node keeps the tokens of its last starts, each with how far its groups' logs went then (`Start`), and tells
+them. So a copy of a directory is known by a start that the node has had and the copy has not, and a disk that was put
+back or has lost writes by what the log had at the first start after a life, when more had been promised in it.
 
 Example. Node 3 promised entry 300 in the life a, and others remember that. It comes back as the life c with the
 starts a, c; at c its log went to entry 100: it has forgotten. It comes back with the starts x, c: it has forgotten

@@ -38,6 +38,10 @@ class CompactedError(RaftError):
     """The entry was let go: it is in the snapshot."""
 
 
+class UnreadableError(CompactedError):
+    """Damage has cost the entry, which is not applied: the member is about to drop it (`RaftNode.drop_entries`)."""
+
+
 class UnavailableError(RaftError):
     """The entry is not there (yet)."""
 

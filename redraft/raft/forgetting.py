@@ -3,7 +3,7 @@
 Raft is safe because each member keeps what it has promised: the terms that it entered, its votes, and the entries
 that it acknowledged. A member that has lost some of that is *forgetful*. That it is one is found out by those who
 remember its promises (`node.memory`), or when its leader tells it that an entry is committed which it has
-acknowledged and does not have. Then:
+acknowledged and does not have; or it drops entries itself that it cannot read (`node.log_damage`). Then:
 
 1. It gives no vote, asks for none, and leads no more. Whoever knows of it counts none of its acknowledgements, and
    begins anew to find out what it has (its old match is not true any more); before it has said that it knows of it

@@ -5,20 +5,34 @@ Invariants: `applying` ≤ `committed` ≤ `last_index`; `stable` ≤ `last_inde
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import NamedTuple, Protocol
 
-from redraft.ids import Index, Term
-from redraft.raft.errors import CompactedError, DivergedError, UnavailableError
-from redraft.raft.messages import ConfState, Entry, HardState, SnapshotMeta
+from redraft.ids import GroupId, Index, Term
+from redraft.raft.errors import CompactedError, DivergedError, UnavailableError, UnreadableError
+from redraft.raft.messages import ConfState, Entry, HardState, Position, SnapshotMeta
 
 
 class Gap(NamedTuple):
-    """Where the entries end that damage has cost a durable log."""
+    """The entries that damage has cost a durable log. Some between the first and the last may be whole."""
 
+    first: Index
+    """The first entry that cannot be read."""
     last: Index
     """The last entry that cannot be read."""
     next_term: Term = Term(0)
     """The term of the entry behind it; 0 where there is none."""
+
+
+class Repair(Protocol):
+    """Whom a store of durable logs tells that it is damaged; the node floor implements it."""
+
+    def on_damaged(self, reason: str, gaps: Mapping[GroupId, Gap]) -> Mapping[GroupId, Position]:
+        """The store goes on with a copy that has `gaps`, and that no start would find. Return the entries behind which
+        logs shall begin; the rest of the gaps is unreadable until it is dropped."""
+
+    def on_replaced(self) -> None:
+        """The copy has no gap any more, and has taken the place of the damaged store."""
 
 
 class LogStorage(Protocol):
@@ -37,10 +51,10 @@ class LogStorage(Protocol):
         """Entries from here on are in memory: `entries` does not read the disk for them."""
 
     def term(self, index: Index) -> Term:
-        """An entry's term. Raises CompactedError, UnavailableError."""
+        """An entry's term; damage never costs that of an unapplied one. Raises CompactedError, UnavailableError."""
 
     def entries(self, low: Index, high: Index, max_bytes: int) -> list[Entry]:
-        """Entries [low, high), at least one, about `max_bytes` at most."""
+        """Entries [low, high), at least one, about `max_bytes` at most. Raises CompactedError, UnreadableError."""
 
 
 class Log:
@@ -175,6 +189,14 @@ class Log:
         self._handed_out = Index(min(self._handed_out, index - 1))
         self.epoch += 1
 
+    def drop_entries(self, first: Index) -> Index:
+        """Let go of the entries from `first` on, committed or not, and of all that are not durable; but of none that
+        was handed out to be applied. Return the first one that goes."""
+        first = Index(max(min(first, self.stable + 1), self.applying + 1))
+        self._truncate(first)
+        self.committed = Index(min(self.committed, first - 1))
+        return first
+
     def possible_match(self, index: Index, term: Term) -> tuple[Index, Term]:
         """The last entry up to `index` whose term is `term` at most, and its term: no later one can match in a log
         whose entry at `index` has `term`. It takes a conflict back by whole terms (paper, end of section 5.3)."""
@@ -221,7 +243,10 @@ class Log:
         end = min(self.committed, self.stable)
         if end <= self.applying or self._restored is not None:
             return []
-        entries = self._storage.entries(Index(self.applying + 1), Index(end + 1), max_bytes)
+        try:
+            entries = self._storage.entries(Index(self.applying + 1), Index(end + 1), max_bytes)
+        except UnreadableError:
+            return []
         self.applying = entries[-1].index
         return entries
 

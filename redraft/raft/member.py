@@ -19,8 +19,8 @@ believing in a leader whose messages wait to be read. Ticks in which nothing is 
 next message is handed in (`skip_ticks`). Leases go by monotonic milliseconds, which are handed in with each
 question of them: the driver looks at its clock *after* it has read the requests that it asks for, never before.
 
-Invariants (`check`): the commit index never goes back; only durable entries are applied, once and in order; a term's
-vote is durable before it counts.
+Invariants (`check`): the commit index never goes back, unless damage has cost entries (`drop_entries`); only durable
+entries are applied, once and in order; a term's vote is durable before it counts.
 
 Resting. A leader with nothing to say may tell its group so, instead of a heartbeat (`rest`). A follower that has the
 leader's whole log then rests as well: it does not answer, and no tick is needed. That saves work and decides nothing: a
@@ -41,7 +41,7 @@ from random import Random
 from redraft.ids import NO_NODE, Index, NodeId, Term
 from redraft.raft import quorum
 from redraft.raft.config import RaftConfig
-from redraft.raft.errors import DivergedError, NotLeaderError, TransferInProgressError
+from redraft.raft.errors import DivergedError, NotLeaderError, TransferInProgressError, UnreadableError
 from redraft.raft.following import Following
 from redraft.raft.forgetting import Forgetting
 from redraft.raft.leader import Leader
@@ -176,7 +176,10 @@ class RaftNode:
     def committed(self, first: Index, max_bytes: int) -> list[Entry]:
         """Committed entries from one on: about `max_bytes`, but at least one if there is any. Raises CompactedError."""
         end = Index(self._log.committed + 1)
-        return [each for each in self._log.entries(first, max_bytes) if each.index < end] if first < end else []
+        try:
+            return [each for each in self._log.entries(first, max_bytes) if each.index < end] if first < end else []
+        except UnreadableError:
+            return []  # a leader will bring it again
 
     def committed_before(self, first: Index) -> Position:
         """The last committed entry before one; the term is 0 where it was let go."""
@@ -445,6 +448,21 @@ class RaftNode:
         if self.role is not Role.FOLLOWER:
             self._become_follower(self.term, NO_NODE)
 
+    def drop_entries(self, first: Index) -> Index:
+        """Damage has cost the log an unapplied entry: lead no more, and let go of the entries from there on. Return the
+        first one that goes (`Log.drop_entries`). The driver has this member `forget_again` before it asks for a Ready,
+        and cuts the durable log."""
+        if self.role is not Role.FOLLOWER:
+            self._become_follower(self.term, NO_NODE)
+        first = self._log.drop_entries(first)
+        self._confs.truncate(first)
+        self._following.matched = Index(min(self._following.matched, first - 1))
+        self._drop_acknowledgements()
+        return first
+
+    def _drop_acknowledgements(self) -> None:
+        self._messages = [each for each in self._messages if not isinstance(each, AppendReply)]
+
     def forget_again(self) -> None:
         """This member may have promised more since it heard the others, so it has to hear them again."""
         self._forgetting.become_whole()
@@ -675,7 +693,7 @@ class RaftNode:
             self._vote = NO_NODE
             self._promise.begin_term()
             # What an earlier leader was to be told that this member has, the next may cut off before it is durable.
-            self._messages = [each for each in self._messages if not isinstance(each, AppendReply)]
+            self._drop_acknowledgements()
         self.role = Role.FOLLOWER
         self.leader = None
         self.leader_id = leader

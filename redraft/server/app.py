@@ -40,7 +40,6 @@ from redraft.node.calling import RemovedError
 from redraft.node.composition import Stored, add_groups, begin_to_serve, flush_at_stop, new_node
 from redraft.node.families.all import TABLE
 from redraft.node.jobs import Job
-from redraft.node.log_damage import on_log_damaged
 from redraft.node.node import Node
 from redraft.node.peer_greeting import Cluster
 from redraft.node.side import Side
@@ -229,7 +228,7 @@ class App:
             persistence.write_now(persists)
             node.on_persisted(persists)
         begin_to_serve(node, persistence.write_now)
-        store.survive_damage(partial(on_log_damaged, node), threading.Lock)
+        store.survive_damage(node.log_repair, threading.Lock)
         node.statistics.keys_loaded = sum(side.shard.keyspace.statistics()["keys"] for side in node.sides)
         log.info(
             "loaded %d keys in %.2f s, %d log entries replayed",

@@ -72,6 +72,10 @@ class DiskShardStorage:
         """Let go of the log up to and including `index`."""
         self._store.compact(self._group, index, self._store.group(self._group).start.conf)
 
+    def drop_log(self, first: Index) -> None:
+        """Let go of the log from `first` on, since damage has cost some of those entries."""
+        self._store.drop_entries(self._group, first)
+
     def digest(self) -> Callable[[], ImageDigest]:
         """A digest of the image as it is now, to be computed in any thread. Raises StorageError."""
         meta = self.image.meta()
@@ -176,6 +180,7 @@ class DiskShardStorage:
                 raise DamagedDataError(
                     f"the log of shard {self._group} begins after entry {log.start.index}, but its image is empty"
                 )
+            log.keep_terms_behind(Index(0))
             return Keyspace(), AppliedPoint()
         point = point_of(self.image.path, meta)
         if point.applied.index < log.start.index:
@@ -188,6 +193,7 @@ class DiskShardStorage:
                 f"the image of shard {self._group} is of entry {point.applied.index},"
                 f" but its log ends at entry {log.last_index()}: log files are missing"
             )
+        log.keep_terms_behind(point.applied.index)
         garbage: list[int] = []
         keyspace = Keyspace.load(point.keyspace, self.image.items(), progress, on_garbage=garbage.append)
         self._generations = {*point.keyspace.image_generations(), *garbage}

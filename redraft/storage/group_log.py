@@ -9,8 +9,9 @@ terms of what was written since the start are kept, as runs, and so are those th
 The config group's log is small, and no image could take its place. So all of it is kept in memory, where damage to the
 files does not reach it.
 
-Damage may leave a *gap* in a shard's log (`log_store`). Raft's log begins behind the gap then, while the store keeps
-what stands before it until that is let go.
+Damage may leave a *gap* in a shard's log (`log_store`). Where its entries are applied, Raft's log begins behind it,
+while the store keeps what stands before it until that is let go. Where they are not, they are *unreadable* until they
+are dropped. Raft cannot do without their terms meanwhile, so a start reads those of all entries behind the image.
 
 Invariants (`check`): the entries are contiguous from the first index to the last; those in memory are a suffix; each
 run of a term begins behind the one before it.
@@ -22,7 +23,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 
 from redraft.ids import CONFIG_GROUP, GroupId, Index, Term
-from redraft.raft.errors import CompactedError, UnavailableError
+from redraft.raft.errors import CompactedError, UnavailableError, UnreadableError
 from redraft.raft.messages import ConfState, Entry, HardState, Position, SnapshotMeta
 
 TAIL_BYTES = 16 << 20
@@ -48,13 +49,15 @@ class GroupLog:
         self.start = SnapshotMeta()
         self._before_first = Position()
         """The entry behind which Raft's log begins: that of `start`, or a later one where there is a gap."""
+        self.unreadable_from = Index(0)
+        """The first entry of Raft's log that damage has cost; 0 where there is none."""
         self._last = Index(0)
         self.groups = 1
         """How many groups the node has."""
         self._tail: list[Entry] = []
         self._tail_bytes = 0
         self._runs: list[tuple[Index, Term]] = []
-        """The first entry of each term, and the term, of those that were written by this process."""
+        """The first entry of each term, and the term, from some entry on to the last."""
         self._terms_read: dict[Index, Term] = {}
         self._large: list[Index] = []
         """The large entries of those that were written by this process."""
@@ -80,8 +83,16 @@ class GroupLog:
         return self._tail
 
     def has_gap(self) -> bool:
-        """Whether entries are missing between `start` and the first index."""
-        return self._before_first.index > self.start.index
+        """Whether entries are missing between `start` and the last index."""
+        return self._before_first.index > self.start.index or self.unreadable_from > 0
+
+    def keep_terms_behind(self, index: Index) -> None:
+        """Keep the terms of all entries behind one in memory. Terms only rise, so it reads O(log n) entries a term."""
+        first = max(index + 1, self.first_index())
+        while (last := self._runs[0][0] - 1 if self._runs else self._last) >= first:
+            term = self.term(Index(last))
+            before = bisect_left(range(first, last), term, key=lambda each: self.term(Index(each)))
+            self._runs.insert(0, (Index(first + before), term))
 
     def term(self, index: Index) -> Term:
         """The term of an entry, or of the start. Raises CompactedError, UnavailableError."""
@@ -116,7 +127,7 @@ class GroupLog:
         else:
             next_large = bisect_right(self._large, low)
             high = min([high, *self._large[next_large : next_large + 1]])
-            found = self._read(self.group, low, high, max_bytes)
+            found = self._read(self.group, low, self.readable_end(low, high), max_bytes)
         size = 0
         for count, entry in enumerate(found):
             size += len(entry.data)
@@ -124,22 +135,26 @@ class GroupLog:
                 return found[:count]
         return found
 
+    def readable_end(self, low: Index, high: Index) -> Index:
+        """Where a read of [low, high) from disk must end. Raises CompactedError or UnreadableError where damage has
+        cost the first entry."""
+        if low < self.first_index():
+            raise CompactedError(f"entry {low} was let go of a damaged log, which begins at {self.first_index()}")
+        if 0 < self.unreadable_from <= low:
+            raise UnreadableError(f"entry {self.unreadable_from} cannot be read, since the log was damaged")
+        return min(high, self.unreadable_from or high)
+
     def added(self, entries: Sequence[Entry]) -> None:
         """Entries were written: keep the newest in memory."""
         first = entries[0].index
+        if first <= self._last:
+            self._end_before(first)
         tail = self._tail
-        while tail and tail[-1].index >= first:
-            self._tail_bytes -= len(tail.pop().data)
         if tail and tail[-1].index + 1 != first:
             tail.clear()
             self._tail_bytes = 0
         tail += entries
         self._tail_bytes += sum(len(entry.data) for entry in entries)
-        if first <= self._last:
-            self._terms_read = {index: term for index, term in self._terms_read.items() if index < first}
-            while self._runs and self._runs[-1][0] >= first:
-                self._runs.pop()
-            del self._large[bisect_left(self._large, first) :]
         for entry in entries:
             if not self._runs or self._runs[-1][1] != entry.term:
                 self._runs.append((entry.index, entry.term))
@@ -153,6 +168,24 @@ class GroupLog:
                 self._tail_bytes -= len(tail[drop].data)
                 drop += 1
             del tail[:drop]
+
+    def _end_before(self, first: Index) -> None:
+        while self._tail and self._tail[-1].index >= first:
+            self._tail_bytes -= len(self._tail.pop().data)
+        self._terms_read = {index: term for index, term in self._terms_read.items() if index < first}
+        while self._runs and self._runs[-1][0] >= first:
+            self._runs.pop()
+        del self._large[bisect_left(self._large, first) :]
+        self._last = Index(first - 1)
+
+    def dropped(self, first: Index) -> None:
+        """The entries from `first` on are gone. Unreadable ones before it were applied meanwhile, so Raft's log begins
+        behind them."""
+        if first <= self._last:
+            self._end_before(first)
+        if 0 < self.unreadable_from <= self._last and self.first_index() <= self._last:
+            self.begin_behind(Position(self.term(self._last), self._last))
+        self.unreadable_from = Index(0)
 
     def memory_bytes(self) -> int:
         """What the entries in memory take, but for their own objects."""
@@ -182,6 +215,7 @@ class GroupLog:
         """The log is empty and begins after `start` now."""
         self.recovered(self.hard_state, start, start.index)
         self._tail, self._tail_bytes = [], 0
+        self.unreadable_from = Index(0)
         self._runs.clear()
         self._large.clear()
         self._terms_read.clear()

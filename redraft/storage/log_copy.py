@@ -35,7 +35,7 @@ class Copy(NamedTuple):
     sequence: int
     """The sequence number of its last write."""
     gaps: dict[GroupId, Gap]
-    """The last gap of each group that has one."""
+    """The gap of each group that has one."""
 
 
 def copy_log(old: Rdict, groups: Iterable[GroupLog], path: Path, options: Options, reason: str) -> Copy:
@@ -66,10 +66,10 @@ def _records(old: Rdict, log: GroupLog, gaps: dict[GroupId, Gap]) -> Iterator[tu
     on_disk = (_maybe_entry(old, group, Index(index)) for index in range(first, log.held_from()))
     for index, entry in enumerate(chain(on_disk, log.held()), first):
         if entry is None:
-            gaps[group] = Gap(Index(index))
+            gaps[group] = Gap(gaps[group].first if group in gaps else Index(index), Index(index))
             continue
         if group in gaps and gaps[group].last == index - 1:
-            gaps[group] = Gap(gaps[group].last, entry.term)
+            gaps[group] = gaps[group]._replace(next_term=entry.term)
         yield entry_key(group, index), encode_entry(entry)
 
 

@@ -17,10 +17,11 @@ ends before that, for whatever reason, leaves every byte as it was. It costs tha
 write buffers, is read twice.
 
 Damage while the node runs. A read may meet a damaged block, and RocksDB refuses all writes once it has met one itself.
-Then the store is copied as far as it can be read (`log_copy`), the node is asked whether it can do without the rest
-(`node.log_damage`), and the two directories change places in one step; the read or the write is tried once more. The
-copy has a *gap* for what could not be read, until the log is cut behind it. The damaged store is deleted when no gap is
-left. The node's thread does nothing else during the copy.
+Then the store is copied as far as it can be read (`log_copy`), and closed for good; the node's thread does nothing else
+meanwhile. The read or the write is tried once more in the copy, which stands beside the store and has a *gap* for what
+could not be read. The node closes the gaps (`node.log_damage`). When none is left the copy is synced, the two
+directories change places in one step, and the damaged one is deleted. Until then a start finds the damaged store, and
+nothing of what was written since: the node must not take that for durable.
 
 After any other failed write or fsync nothing is accepted any more: what the kernel dropped cannot be written again.
 
@@ -36,7 +37,7 @@ import os
 import shutil
 import statistics
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import NamedTuple, NoReturn
@@ -47,8 +48,8 @@ from rocksdict import Options, Rdict, WriteBatch
 from redraft.errors import DamagedDataError, StorageError
 from redraft.ids import CONFIG_GROUP, GroupId, Index
 from redraft.raft.errors import CompactedError
-from redraft.raft.log import Gap
-from redraft.raft.messages import ConfState, Entry, HardState, Position, SnapshotMeta
+from redraft.raft.log import Repair
+from redraft.raft.messages import ConfState, Entry, HardState, SnapshotMeta
 from redraft.storage.directory import exchange, make_directory
 from redraft.storage.group_log import GroupLog
 from redraft.storage.log_copy import copy_log
@@ -74,9 +75,6 @@ RECYCLED_LOG_FILES = 4
 WRITE_BUFFER_BYTES = 8 << 20
 
 Lock = AbstractContextManager[object]
-OnDamage = Callable[[str, Mapping[GroupId, Gap]], Mapping[GroupId, Position]]
-"""Is told why the store is damaged, and where its gaps end. It answers with the entry behind which each of these
-groups' logs shall begin, or raises DamagedDataError."""
 
 
 class GroupUpdate(NamedTuple):
@@ -103,8 +101,10 @@ class LogStore:
         self._mirror: Mirror | None = None
         self._synced: SyncedMark | None = None
         """Tells how much is synced; None until the store is open for writing."""
-        self._on_damage: OnDamage | None = None
+        self._repair: Repair | None = None
         self._copies = 0
+        self._aside: Path | None = None
+        """Where the database is while it is a copy that has a gap."""
         self._syncing: Lock = nullcontext()
         self._writing_out: Lock = nullcontext()
         """These two are held while another thread may use the database, which is not replaced meanwhile."""
@@ -136,11 +136,16 @@ class LogStore:
         DamagedDataError, DirectoryInUseError."""
         if self._synced is not None:
             return
-        doing = f"opening the log {self._path}"
+        self._open(self._path)
+        self._close_mirror()
+        self._delete_copies()
+
+    def _open(self, path: Path) -> None:
+        doing = f"opening the log {path}"
         with translated(doing):
-            make_directory(self._path)
-            synced = SyncedMark(self._path, self._promise)
-            database = Rdict(str(self._path), _options())
+            make_directory(path)
+            synced = SyncedMark(path, self._promise)
+            database = Rdict(str(path), _options())
         sequence = database.latest_sequence_number()
         if sequence < self._found_sequence:
             database.close()
@@ -149,8 +154,6 @@ class LogStore:
                 f"{doing}: {self._found_sequence} writes were found, and {sequence} when it was opened for writing"
             )
         self._db, self._synced = database, synced
-        self._close_mirror()
-        self._maybe_delete_copies()
 
     def _close_mirror(self) -> None:
         if self._mirror is not None:
@@ -237,13 +240,11 @@ class LogStore:
         try:
             return self._read(group, low, high, max_bytes)
         except DamagedDataError as error:
-            if self._on_damage is None:
+            if self._repair is None:
                 raise
             reason = str(error)
         self._renew(reason)
-        if low < (first := self.group(group).first_index()):
-            raise CompactedError(f"entry {low} was let go, since the log was damaged; it begins at {first}")
-        return self._read(group, low, high, max_bytes)
+        return self._read(group, low, self.group(group).readable_end(low, high), max_bytes)
 
     def _read(self, group: GroupId, low: Index, high: Index, max_bytes: int) -> list[Entry]:
         found: list[Entry] = []
@@ -313,11 +314,25 @@ class LogStore:
             return batch
 
         self._write(make_batch, "beginning the log anew")
-        had_gap = own.has_gap()
         own.hard_state = hard_state
         own.restored(start)
-        if had_gap:
-            self._on_gap_closed()
+        self._maybe_replace_damaged()
+
+    def drop_entries(self, group: GroupId, first: Index) -> None:
+        """Let go of a group's entries from `first` on, also of committed ones: some of them are unreadable."""
+        own = self.group(group)
+        hard_state = structs.replace(own.hard_state, commit=min(own.hard_state.commit, Index(first - 1)))
+
+        def make_batch() -> WriteBatch:
+            batch = WriteBatch(raw_mode=True)
+            batch.put(state_key(b"H", group), encode_hard(hard_state))
+            batch.delete_range(entry_key(group, first), entry_key(group, max(first, own.last_index()) + 1))
+            return batch
+
+        self._write(make_batch, "dropping entries of the log")
+        own.hard_state = hard_state
+        own.dropped(first)
+        self._maybe_replace_damaged()
 
     def compact(self, group: GroupId, index: Index, conf: ConfState) -> None:
         """Let go of a group's entries up to and including `index`; not synced, since losing it is harmless.
@@ -330,10 +345,8 @@ class LogStore:
         except CompactedError:
             return
         self._write(lambda: _cut(group, start, own.start.index, index), "compacting the log")
-        had_gap = own.has_gap()
         own.let_go(start)
-        if had_gap and not own.has_gap():
-            self._on_gap_closed()
+        self._maybe_replace_damaged()
 
     def _write(self, make_batch: Callable[[], WriteBatch], doing: str, *, may_renew: bool = True) -> None:
         """Write a batch. RocksDB takes one only once, also when it refuses it: so a second try makes it again."""
@@ -345,7 +358,7 @@ class LogStore:
             self._db.write(batch)
         except Exception as error:  # noqa: BLE001 - rocksdict raises nothing narrower; all of it is raised again
             told = translate(doing, error)
-            if not (may_renew and isinstance(told, DamagedDataError) and self._on_damage is not None):
+            if not (may_renew and isinstance(told, DamagedDataError) and self._repair is not None):
                 self._fail(doing, error)
             self._renew(str(told))
             self._write(make_batch, doing, may_renew=False)
@@ -379,14 +392,14 @@ class LogStore:
 
     # Damage.
 
-    def survive_damage(self, on_damage: OnDamage, new_lock: Callable[[], Lock] = nullcontext) -> None:
+    def survive_damage(self, repair: Repair, new_lock: Callable[[], Lock] = nullcontext) -> None:
         """Make the store anew from now on when it is found damaged; until now that was an error like any other.
         `new_lock` is needed where other threads use the store, and none may do so yet."""
-        self._on_damage, self._syncing, self._writing_out = on_damage, new_lock(), new_lock()
+        self._repair, self._syncing, self._writing_out = repair, new_lock(), new_lock()
 
     def _renew(self, reason: str) -> None:
-        """Have a copy take the place of the damaged store. Raises StorageError; then nothing is accepted any more."""
-        assert self._on_damage is not None
+        """Go on with a copy of the damaged store. Raises StorageError; then nothing is accepted any more."""
+        assert self._repair is not None
         assert self._synced is not None
         self._check_usable()
         self._copies += 1
@@ -395,32 +408,54 @@ class LogStore:
             self._failed = reason
             try:
                 copy = copy_log(self._db, self._groups.values(), aside, _options(), reason)
-                for group, entry in self._on_damage(reason, copy.gaps).items():
-                    self.group(group).begin_behind(entry)
             except StorageError:
                 shutil.rmtree(aside, ignore_errors=True)
                 raise
             self._close_files(f"closing the damaged log {self._path}")
             self._synced = None
-            with translated(f"{reason}; replacing the log {self._path}"):
-                exchange(aside, self._path)
-            self._promise, self._found_sequence = Promise(copy.sequence, (True,) * len(FILES)), copy.sequence
-            self.open_for_writing()
-            self._failed = None
+            self._open_copy(aside, copy.sequence)
+            self._aside, self._failed = aside, None
+        starts = self._repair.on_damaged(reason, copy.gaps)
+        for group, gap in copy.gaps.items():
+            own = self.group(group)
+            if group in starts:
+                own.begin_behind(starts[group])
+            if gap.last >= own.first_index():
+                own.unreadable_from = max(gap.first, own.first_index())
+        self._maybe_replace_damaged()
 
-    def _on_gap_closed(self) -> None:
-        self.sync()
-        self._maybe_delete_copies()
+    def _open_copy(self, path: Path, sequence: int) -> None:
+        """Open a copy that is synced up to `sequence`."""
+        self._promise, self._found_sequence = Promise(sequence, (True,) * len(FILES)), sequence
+        self._open(path)
 
-    def _maybe_delete_copies(self) -> None:
-        """Delete what stands beside the store, unless that has a gap: damaged stores, and copies that were not used."""
-        if any(each.has_gap() for each in self._groups.values()):
+    def _maybe_replace_damaged(self) -> None:
+        """Have the copy take the place of the damaged store, if there is one and it has no gap. Raises StorageError;
+        then nothing is accepted any more."""
+        aside = self._aside
+        if aside is None or any(each.has_gap() for each in self._groups.values()):
             return
+        self.sync()
+        doing = f"replacing the damaged log {self._path}"
+        with self._syncing, self._writing_out:
+            self._failed = doing
+            sequence = self._db.latest_sequence_number()
+            self._close_files(doing)
+            self._synced = self._aside = None
+            with translated(doing):
+                exchange(aside, self._path)
+            self._open_copy(self._path, sequence)
+            self._failed = None
+        assert self._repair is not None
+        self._repair.on_replaced()
+        self._delete_copies()
+        log.warning("the log of this node was made anew, and is whole")
+
+    def _delete_copies(self) -> None:
+        """Delete what stands beside the store: damaged stores, and copies that were not used."""
         for path in self._path.parent.glob(f"{self._path.name}.aside-*"):
             with translated(f"deleting {path}"):
                 shutil.rmtree(path)
-        if self._copies:
-            log.warning("the log of this node was made anew, and is whole")
 
     # The rest.
 
@@ -468,6 +503,8 @@ class LogStore:
                 self.sync()
         finally:
             self._close_files(f"closing the log {self._path}")
+            if self._aside is not None:
+                shutil.rmtree(self._aside, ignore_errors=True)
 
     def _close_files(self, doing: str) -> None:
         assert self._synced is not None

@@ -8,9 +8,10 @@ from collections.abc import Callable
 
 import pytest
 
-from redraft.ids import NodeId
+from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
 from redraft.node.clock_words import ClockWord
 from redraft.node.peers import Peers
+from redraft.raft.log import Gap
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
 from support.fleet import Fleet, say
 
@@ -535,3 +536,51 @@ def test_a_lease_does_not_rest_on_a_node_that_has_forgotten_its_promise() -> Non
     fleet.pass_time(2000)
     assert say(fleet, fleet[2].connect(), "SET a0 new") == [b"OK"]
     assert say(fleet, fleet[1].connect(), "GET a0") != [b"0"]
+
+
+def damage_unapplied(fleet: Fleet, node: int) -> None:
+    """A node's store tells it that its first unapplied entry cannot be read."""
+    index = Index(fleet[node].node.shard.applied.index + 1)
+    assert index <= fleet[node].node.shard.raft.last_index
+    fleet[node].node.log_repair.on_damaged("the data is damaged", {FIRST_SHARD_GROUP: Gap(index, index)})
+    fleet[node].node.log_repair.on_replaced()
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_node_that_drops_an_acknowledged_entry_elects_nobody_who_lacks_it(*, restarts: bool) -> None:
+    fleet = Fleet(3)
+    fleet.elect(1)
+    fleet.pass_time(200)
+    fleet.cut(3)
+    client = fleet[1].connect()
+    client.ask("SET a0 0")
+    while not client.replies():
+        fleet.tick_all()
+    fleet.kill(1)
+    damage_unapplied(fleet, 2)
+    fleet.settle()
+    if restarts:
+        fleet.kill(2)
+        fleet.start(2)
+    fleet.heal()
+    fleet.pass_time(5000)
+    assert [fleet[node].node.shard.raft.leader for node in (2, 3)] == [None, None]
+    fleet.start(1)
+    fleet.pass_time(4000)
+    all_alike(fleet)
+    read_all(fleet, "a", 1)
+
+
+def test_a_leader_that_drops_an_entry_leads_no_more_and_gets_it_from_the_next() -> None:
+    fleet = Fleet(3)
+    fleet.elect(1)
+    client = fleet[1].connect()
+    client.ask("SET a0 0")
+    fleet.tick_all()
+    damage_unapplied(fleet, 1)
+    fleet.settle()
+    assert fleet[1].node.shard.raft.leader is None
+    assert forgetful_members(fleet, 2) == [1]
+    fleet.pass_time(3000)
+    all_alike(fleet)
+    read_all(fleet, "a", 1)

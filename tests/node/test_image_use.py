@@ -8,7 +8,6 @@ from redraft.errors import DamagedDataError
 from redraft.ids import Index, NodeId, Term
 from redraft.levels import NEWEST, SLOTS_IN_IMAGES
 from redraft.node.flusher import Phase
-from redraft.node.log_damage import on_log_damaged
 from redraft.node.peers import Frame, decode_frame
 from redraft.raft.messages import AppendReply, ConfState, InstallSnapshot, SnapshotMeta
 from support.fleet import Fleet, say
@@ -139,7 +138,8 @@ def test_who_finds_its_image_damaged_gives_up_leading_and_makes_it_anew(fleet: F
 
 def test_who_finds_its_log_damaged_gives_up_leading(fleet: Fleet) -> None:
     fleet.pass_time(1000)
-    on_log_damaged(fleet[1].node, "the data is damaged", {})
+    fleet[1].node.log_repair.on_damaged("the data is damaged", {})
+    fleet[1].node.log_repair.on_replaced()
     fleet.pass_time(1000)
     assert fleet.leader() != 1
     assert fleet[1].node.config.raft.leader is None

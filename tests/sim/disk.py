@@ -90,6 +90,10 @@ class Disk:
         """Whether entries are acknowledged before they are durable (`appendfsync everysec`)."""
         self.before_write: Callable[[], None] = lambda: None
         """Called by the process that runs, whose log store may be damaged."""
+        self.before_drop: Callable[[GroupId], None] = lambda group: None
+        """Called before the process drops entries of a group."""
+        self._is_aside = False
+        """Whether batches go to a copy of a damaged store, which no start would find."""
 
     # The log.
 
@@ -118,10 +122,23 @@ class Disk:
         """Make the first `mark` of the unsynced batches durable, or all. Raises StorageError."""
         if self.fails:
             raise StorageError("the simulated disk takes nothing")
+        if self._is_aside:
+            return
         mark = len(self._unsynced) if mark is None else mark
         for operation in self._unsynced[:mark]:
             operation(self.durable)
         del self._unsynced[:mark]
+
+    def go_aside(self) -> None:
+        """The store is damaged: it stays as it is, and batches go to a copy. Raises StorageError."""
+        self.sync()
+        self._is_aside = True
+
+    def replace_damaged(self) -> None:
+        """The copy, if there is one, takes the place of the damaged store. Raises StorageError."""
+        if self._is_aside:
+            self._is_aside = False
+            self.sync()
 
     def begin_group(self, group: GroupId) -> None:
         """Begin a new group's log with its first members (`server.app`)."""
@@ -149,6 +166,8 @@ class Disk:
     def killed(self) -> None:
         """The process is gone; a start finds all that it wrote."""
         self.fails = False
+        if self._is_aside:
+            self.power_lost()
         self.sync()
 
     def power_lost(self, *, all_is_lost: bool = False) -> None:
@@ -158,8 +177,9 @@ class Disk:
         kept = self._random.randint(0, len(self._unsynced)) if some else 0
         self.sync(kept)
         self._unsynced.clear()
+        self._is_aside = False
         for group in self.groups:
-            self.logs[group] = _copy(self.durable[group])
+            self.logs[group] = copy_of(self.durable[group])
 
     def keep_lives(self, data: bytes) -> None:
         """A file that is replaced, durably."""
@@ -173,13 +193,13 @@ class Disk:
         """A copy of what is durable now; what is returned puts it on a disk, while no process runs there."""
         met, lives, promises, images = dict(self.met), self.lives, self.promises, dict(self.images)
         identity, groups = self.identity, self.groups
-        logs = {group: _copy(self.durable[group]) for group in self.groups}
+        logs = {group: copy_of(self.durable[group]) for group in self.groups}
 
         def put(disk: Disk) -> None:
             disk.identity, disk.met, disk.lives, disk.promises = identity, dict(met), lives, promises
             disk.groups, disk.images = groups, dict(images)
-            disk.durable = {group: _copy(log) for group, log in logs.items()}
-            disk.logs = {group: _copy(log) for group, log in logs.items()}
+            disk.durable = {group: copy_of(log) for group, log in logs.items()}
+            disk.logs = {group: copy_of(log) for group, log in logs.items()}
             disk._unsynced.clear()
             disk.fails = False
 
@@ -203,7 +223,7 @@ def has_entry(log: MemoryStorage, entry: Entry) -> bool:
     return entry.index <= log.last_index() and log.term(entry.index) == entry.term
 
 
-def _copy(log: MemoryStorage) -> MemoryStorage:
+def copy_of(log: MemoryStorage) -> MemoryStorage:
     copy = MemoryStorage()
     copy.hard_state, copy.start = log.hard_state, log.start
     if log.last_index() >= log.first_index():
@@ -274,6 +294,14 @@ class SimShardStorage:
                 logs[group].compact(index)
 
         self._disk.apply(operation)
+        self._log.store.on_cut()
+
+    def drop_log(self, first: Index) -> None:
+        """Let go of the log from `first` on."""
+        group = self._group
+        self._disk.before_drop(group)
+        self._disk.apply(lambda logs: logs[group].drop_entries(first))
+        self._log.dropped()
 
     def prepare(self, image: Image, meta: SnapshotMeta) -> None:
         """Read a snapshot that has arrived."""
@@ -294,6 +322,7 @@ class SimShardStorage:
         disk, group = self._disk, self._group
         if disk.logs[group].start.index < meta.index:
             disk.apply(lambda logs: logs[group].restore(meta))
+        disk.replace_damaged()  # where this write has found damage, a real start would refuse the old store
         disk.sync()
         self._log.restored()
         self.replace(self.prepared)
@@ -305,6 +334,7 @@ class SimShardStorage:
         """Let go of the image and of the log: durable, whole or not at all."""
         disk, group = self._disk, self._group
         disk.apply(lambda logs: logs[group].restore(SnapshotMeta(conf=OUTSIDE)))
+        disk.replace_damaged()  # as above
         disk.sync()
         self._log.restored()
         self.replace(Image(group=group))

@@ -10,7 +10,8 @@ After every event, for the node that it was about:
 * a leader commits by counting only up to an entry of its own term (section 5.4.2);
 * committed never lost: at each index one entry is committed, for ever; when it is, it is durable on a majority of the
   voters, which is looked at again whenever a machine has crashed;
-* commit and applied index, and the state's time, never go back while a process lives;
+* commit and applied index, and the state's time, never go back while a process lives; but a node that drops entries of
+  a damaged log takes its commit index back, and its disk says before that it has forgotten;
 * no lease overlaps another leader's lease, and whoever has a lease has all that was ever committed (not in runs whose
   clocks drift by more than is stated);
 * a leader that reads on the strength of its lease has applied all that any node has (the same);
@@ -37,7 +38,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, NO_NODE, GroupId, Index, NodeId, Term
+from redraft.node.memory import Lives
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import AnyMessage, AppendReply, ConfState, Entry, Vote, VoteReply
 from redraft.raft.status import Role
@@ -170,6 +174,16 @@ class Invariants:
         conf = self.groups[group].conf_of_commit
         require(not conf.is_voter(machine.id), f"node {machine.id} lets go of shard {group}, and votes in its group")
         self._seen[machine.number, group] = Seen(Index(0), Index(0), Index(0))
+
+    def dropped(self, machine: Machine, group: GroupId) -> None:
+        """A node is about to drop entries of a damaged log from its disk, and its commit index has gone back."""
+        lives = msgspec.json.decode(machine.disk.lives or b"{}", type=Lives)
+        require(
+            group in lives.forgotten,
+            f"node {machine.id} drops entries of shard {group}, and would not know after a crash that it has forgotten",
+        )
+        seen = self._seen[machine.number, group]
+        seen.commit = min(seen.commit, machine.side(group).shard.raft.commit_index)
 
     def held_as_the_table_says(self) -> None:
         """With all at rest: each shard is on its nodes, as many as there should be, and on no others."""
@@ -379,10 +393,10 @@ class Invariants:
         log = raft._log
         low = max(since + 1, log.first_index)
         entries = self._let_go_unseen(facts, raft) if self.acknowledged_is_durable else []
-        while low <= raft.commit_index:
-            found = log.entries(Index(low), 1 << 30)
-            entries += found
-            low = found[-1].index + 1
+        if low <= min(raft.commit_index, log.stable):
+            # The disk is read past the store, whose damage the node is to find by itself.
+            entries += machine.disk.logs[group].entries(Index(low), Index(log.stable + 1), 1 << 60)
+        entries += [entry for entry in log._unstable if entry.index >= low]
         for entry in entries:
             if entry.index > raft.commit_index:
                 break

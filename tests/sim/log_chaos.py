@@ -4,8 +4,12 @@ Somebody reads the damaged entries, or RocksDB meets them and refuses the next w
 them, wherever it was just then. The log is cut behind them once the image has them, not before, and before the node
 stops in order.
 
-Only entries that are applied are damaged: others are the end of the node. And the damage ends with the process, as that
-of an image does (`sim.image_chaos`).
+Entries that are not applied are damaged by a kind of its own, `lose_entries`: the node drops them, and has forgotten.
+As with disks that are put back (`sim.forgetting_chaos`), that happens to one machine at a time, and only where others
+vote too.
+
+The damage ends with the process, as that of an image does (`sim.image_chaos`). So a crash within the repair leaves the
+old store, which a start can read, and nothing of what was written to its copy: all that was promised must be there.
 """
 
 from __future__ import annotations
@@ -13,10 +17,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from redraft.ids import Index
-from sim.events import SECOND
+from sim.events import MS, SECOND
 from sim.occasions import Occasions
 
 if TYPE_CHECKING:
+    from redraft.shard.shard import Shard
     from sim.chaos import Chaos
     from sim.clients import Clients
     from sim.machine import Machine
@@ -46,3 +51,47 @@ class LogChaos(Occasions):
         store.refuses_writes = store.refuses_writes or random.random() < 0.5
         self._cluster.tell(machine, f"CHAOS its log is damaged, of shards {damaged}")
         return True
+
+
+class LostEntriesChaos(Occasions):
+    """The damage of one run to entries that are not applied. Few machines have any at a time, so it looks often."""
+
+    def __init__(self, clients: Clients, chaos: Chaos) -> None:
+        super().__init__(clients, chaos, "lose_entries", 0.2, 50 * MS)
+        self._not_before_ns = 0
+
+    def happen(self, machine: Machine) -> bool:
+        cluster, random, store = self._cluster, self._random, machine.log_store
+        if self._chaos.only_loads or cluster.events.now_ns < self._not_before_ns or store.has_gap():
+            return False
+        shards = [side.shard for side in machine.node.sides if self._may_lose(machine, side.shard)]
+        if not shards or any(each.forgets() or each.lost for each in cluster.machines.values()):
+            return False
+        shard = random.choice(shards)
+        applied = shard.applied.index
+        last = random.randint(applied + 1, shard.raft.log_end().index)
+        first = random.randint(shard.raft.first_index if random.random() < 0.3 else applied + 1, last)
+        store.logs[shard.group].damage(Index(first), Index(last))
+        store.refuses_writes = store.refuses_writes or random.random() < 0.5
+        self._not_before_ns = cluster.events.now_ns + random.randint(0, 6 * SECOND)
+        cluster.tell(machine, f"CHAOS entries {first} to {last} of shard {shard.group} are damaged")
+        if random.random() < 0.3:
+            life = machine.life
+            cluster.events.after(random.randint(0, 100 * MS), lambda _: self._crash(machine, life))
+        return True
+
+    @staticmethod
+    def _may_lose(machine: Machine, shard: Shard) -> bool:
+        """Whether a shard has unapplied entries on disk, and other voters with them and without."""
+        raft = shard.raft
+        has_others = len(raft.conf.voters) > 1 and len(raft.applied_conf.voters) > 1
+        is_on_disk = machine.disk.logs[shard.group].start.index <= shard.applied.index and not raft.installs
+        return has_others and is_on_disk and shard.applied.index < raft.log_end().index
+
+    def _crash(self, machine: Machine, life: int) -> None:
+        """End the process within the repair, or just after it, and start it again."""
+        if machine.life == life and machine.running and not self._chaos.stopped and self._chaos.copied is None:
+            self._cluster.tell(machine, "CHAOS killed")
+            machine.kill()
+            self._cluster.invariants.crashed()
+            machine.start()

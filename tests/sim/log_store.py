@@ -6,29 +6,39 @@ Raft is not shown them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
+from typing import Protocol
 
 from redraft.ids import GroupId, Index, Term
-from redraft.raft.errors import CompactedError
-from redraft.raft.log import Gap
+from redraft.raft.errors import CompactedError, UnreadableError
+from redraft.raft.log import Gap, Repair
 from redraft.raft.messages import ConfState, Entry, HardState, Position
 from support.memory_log import MemoryStorage
 
 REASON = "a block of the simulated log has a wrong checksum"
 
 
+class Files(Protocol):
+    """The disk that has the logs."""
+
+    def go_aside(self) -> None: ...
+
+    def replace_damaged(self) -> None: ...
+
+
 class SimLogStore:
     """The logs of one process."""
 
-    def __init__(self, on_damage: Callable[[str, Mapping[GroupId, Gap]], Mapping[GroupId, Position]]) -> None:
-        self._on_damage = on_damage
+    def __init__(self, disk: Files, repair: Callable[[], Repair]) -> None:
+        self._disk = disk
+        self._repair = repair
         self.logs: dict[GroupId, SimGroupLog] = {}
         self.refuses_writes = False
         """Whether RocksDB has met the damage."""
 
     def open(self, group: GroupId, kept: MemoryStorage) -> SimGroupLog:
         """A group's log, of what the disk keeps."""
-        log = self.logs[group] = SimGroupLog(kept, self.renew)
+        log = self.logs[group] = SimGroupLog(kept, self)
         return log
 
     def before_write(self) -> None:
@@ -40,24 +50,35 @@ class SimLogStore:
         """The damage is found, and the store made anew."""
         self.refuses_writes = False
         gaps = {group: gap for group, log in self.logs.items() if (gap := log.take_gap()) is not None}
-        for group, entry in self._on_damage(REASON, gaps).items():
-            self.logs[group].begin_behind(entry)
+        self._disk.go_aside()
+        starts = self._repair().on_damaged(REASON, gaps)
+        for group, gap in gaps.items():
+            self.logs[group].on_gap(gap, starts.get(group))
+        self.on_cut()
+
+    def on_cut(self) -> None:
+        """A log was cut: the copy takes the place of the damaged store if no gap is left."""
+        if not self.has_gap():
+            self._disk.replace_damaged()
+            self._repair().on_replaced()
 
     def has_gap(self) -> bool:
-        """Whether a start would refuse the store."""
+        """Whether the copy of the store is not whole yet."""
         return any(log.has_gap() for log in self.logs.values())
 
 
 class SimGroupLog:
     """One group's log; implements `raft.log.LogStorage`."""
 
-    def __init__(self, kept: MemoryStorage, renew: Callable[[], None]) -> None:
+    def __init__(self, kept: MemoryStorage, store: SimLogStore) -> None:
         self._kept = kept
-        self._renew = renew
+        self.store = store
         self._first_damaged = self._last_damaged = Index(0)
         """The entries that are damaged, until that is found; 0 where there are none."""
         self._before_first = Index(0)
         """The entry behind which Raft's log begins since there was a gap."""
+        self._first_unreadable = self._last_unreadable = Index(0)
+        """The entries of Raft's log that were found damaged, until they are dropped; 0 where there are none."""
 
     def damage(self, first: Index, last: Index) -> None:
         """Damage some entries."""
@@ -65,25 +86,45 @@ class SimGroupLog:
 
     def take_gap(self) -> Gap | None:
         """The gap that a copy would have. From now on the damage is known."""
-        kept, last = self._kept, self._last_damaged
+        kept = self._kept
+        first, last = max(self._first_damaged, self.first_index()), min(self._last_damaged, kept.last_index())
         self.damage(Index(0), Index(0))
-        if last < self.first_index():
+        if last < first:
             return None
-        return Gap(last, kept.term(Index(last + 1))) if last < kept.last_index() else Gap(last)
+        return Gap(first, last, kept.term(Index(last + 1))) if last < kept.last_index() else Gap(first, last)
 
-    def begin_behind(self, entry: Position) -> None:
-        """Show Raft nothing up to an entry."""
+    def is_damaged_behind(self, index: Index) -> bool:
+        """Whether an entry behind this one is damaged, found or not."""
+        return max(self._last_damaged, self._last_unreadable) > index
+
+    def on_gap(self, gap: Gap, start: Position | None) -> None:
+        """Have the log begin behind `start`, if there is one. What is left of the gap is unreadable."""
+        if start is not None:
+            self._begin_behind(start)
+        if gap.last >= self.first_index():
+            self._first_unreadable, self._last_unreadable = max(gap.first, self.first_index()), gap.last
+
+    def dropped(self) -> None:
+        """The disk has dropped entries. Unreadable ones that it still has were applied meanwhile."""
+        last = self.last_index()
+        if 0 < self._first_unreadable <= last:
+            self._before_first = last
+        self._first_unreadable = self._last_unreadable = Index(0)
+        self.store.on_cut()
+
+    def _begin_behind(self, entry: Position) -> None:
         assert entry.term == self._kept.term(entry.index), f"the log begins after {entry}, and has no such entry"
         self._before_first = entry.index
 
     def has_gap(self) -> bool:
-        """Whether the log is still to be cut behind a gap."""
-        return self._before_first > self._kept.start.index
+        """Whether the log is still to be cut behind a gap, or before it."""
+        return self._before_first > self._kept.start.index or self._first_unreadable > 0
 
     def restored(self) -> None:
         """The log has begun anew."""
         self.damage(Index(0), Index(0))
-        self._before_first = Index(0)
+        self._before_first = self._first_unreadable = self._last_unreadable = Index(0)
+        self.store.on_cut()
 
     def initial_state(self) -> tuple[HardState, ConfState]:
         """What was persisted last."""
@@ -99,7 +140,7 @@ class SimGroupLog:
 
     def held_from(self) -> Index:
         """The first entry that is in memory: damage does not reach those."""
-        return Index(max(self.first_index(), self._last_damaged + 1))
+        return Index(max(self.first_index(), self._last_damaged + 1, self._last_unreadable + 1))
 
     def term(self, index: Index) -> Term:
         """An entry's term. Raises CompactedError, UnavailableError."""
@@ -115,8 +156,12 @@ class SimGroupLog:
             self._read(low, Index(high - 1))
         if low <= self._before_first:
             raise CompactedError(f"entry {low} is in a gap, or before it")
+        if low <= self._last_unreadable:
+            if low >= self._first_unreadable:
+                raise UnreadableError(f"entry {low} cannot be read")
+            high = min(high, self._first_unreadable)
         return self._kept.entries(low, high, max_bytes)
 
     def _read(self, first: Index, last: Index) -> None:
         if self.first_index() <= first <= self._last_damaged and last >= self._first_damaged:
-            self._renew()
+            self.store.renew()

@@ -23,14 +23,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec import structs
 
-from redraft.errors import OldCopyError, RedraftError, StorageError
+from redraft.errors import DamagedDataError, OldCopyError, RedraftError, StorageError
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.levels import NEWEST
 from redraft.node.composition import Stored, add_groups, begin_to_serve, flush_at_stop, new_node
 from redraft.node.frames import FrameError
 from redraft.node.jobs import Job
 from redraft.node.links import IncomingLink
-from redraft.node.log_damage import on_log_damaged
 from redraft.node.node import Node
 from redraft.node.pace import raft_config
 from redraft.node.peer_greeting import Cluster as ClusterName
@@ -47,7 +46,7 @@ from redraft.settings import Settings
 from redraft.shard.shard import Shard
 from sim.clocks import SimClock
 from sim.dials import SECRET
-from sim.disk import Disk, SimShardStorage
+from sim.disk import Disk, SimShardStorage, copy_of
 from sim.events import MS, Events
 from sim.full_disks import DiskSpace
 from sim.links import LinkKeeper
@@ -249,8 +248,8 @@ class Machine:
         assert identity is not None
         disk = self.disk
         disk.is_lazy = settings.appendfsync != "always"
-        store = self.log_store = SimLogStore(lambda reason, gaps: on_log_damaged(self.node, reason, gaps))
-        disk.before_write = store.before_write
+        store = self.log_store = SimLogStore(disk, lambda: self.node.log_repair)
+        disk.before_write, disk.before_drop = store.before_write, self._before_drop
         logs = {group: store.open(group, kept) for group, kept in disk.logs.items()}
         self.storages = {group: SimShardStorage(disk, group, logs[group]) for group in disk.images}
         try:
@@ -317,6 +316,12 @@ class Machine:
         self.keeper.look()
         self.wake()
         self.cluster.changed(self)
+
+    def _before_drop(self, group: GroupId) -> None:
+        """The node drops entries that it may have acknowledged."""
+        self.forgotten = {group: copy_of(self.disk.logs[group]), **self.forgotten}
+        self.cluster.tell(self, f"drops entries of shard {group}")
+        self.cluster.invariants.dropped(self, group)
 
     def _open_shard(self, group: GroupId, conf: ConfState) -> tuple[SimGroupLog, Stored]:
         """The cluster has another shard."""
@@ -397,6 +402,9 @@ class Machine:
             raise AssertionError(f"node {self.id} has a wrong past: {error}") from error
         if isinstance(error, OldCopyError) and self.forgotten:
             told = self.outcast = True
+        if isinstance(error, DamagedDataError) and self.up:
+            # The other voters have left since its log was damaged.
+            told = told or any(self.side(group).shard.raft.is_alone for group in self._about_to_drop())
         if not self.disk.fails and not told and not isinstance(error, DivergedError):
             raise AssertionError(f"node {self.id} stops, and nothing was done to it: {error}") from error
         self.cluster.tell(self, f"stops: {error}")
@@ -841,12 +849,19 @@ class Machine:
         self.cluster.invariants.put_back(self)
 
     def forgets(self) -> bool:
-        """Whether its disk was put back, and it has not caught up since."""
+        """Whether its disk was put back, or damage costs it entries, and it has not caught up since."""
+        if self.up and self._about_to_drop():
+            return True
         if self.forgotten and self.up:
             whole = [not raft.forgetful and self._has_caught_up(group) for group, raft in self._rafts]
             if all(whole):
                 self.forgotten = {}
         return bool(self.forgotten)
+
+    def _about_to_drop(self) -> list[GroupId]:
+        """The groups of which an unapplied entry is damaged."""
+        logs, shards = self.log_store.logs, [side.shard for side in self.node.sides if hasattr(side, "shard")]
+        return [shard.group for shard in shards if logs[shard.group].is_damaged_behind(shard.applied.index)]
 
     def catches_up(self) -> bool:
         """Whether it has forgotten something of a group that it is still in."""

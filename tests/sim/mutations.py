@@ -312,6 +312,12 @@ MUTATIONS = (
     Mutation("gap-stays", "the gap of a damaged log is left to the flushes that come anyway", (
         ("node/log_damage.py", "side.flusher.cover_gap(starts[group].index)", "pass"),
     ), only="damage_log stop"),
+    Mutation("drops-and-counts", "a node that drops entries of a damaged log does not take itself for forgetful", (
+        ("node/log_damage.py", "        self._node.memory.on_entries_dropped(group, had)\n", ""),
+    ), only="lose_entries"),
+    Mutation("copy-counts-at-once", "a node acknowledges what only the unfinished copy of its damaged log has", (
+        ("node/node.py", "            self.log_repair.hold(persists)\n            return\n", "            pass\n"),
+    ), only="damage_log"),
     Mutation("proof-without-secret", "nodes prove who they are without the secret", (
         ("node/peer_greeting.py", "key = cluster.key(introduced=told is not None)", 'key = b""'),
     ), only="stranger"),

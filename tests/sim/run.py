@@ -22,7 +22,7 @@ from sim.full_disks import FullDisks
 from sim.hoards import Hoards
 from sim.huge_values import HugeValues
 from sim.image_chaos import ImageChaos
-from sim.log_chaos import LogChaos
+from sim.log_chaos import LogChaos, LostEntriesChaos
 from sim.long_scripts import LongScripts
 from sim.occasions import Occasions
 from sim.operators import Operators
@@ -154,6 +154,7 @@ class Run:
         self.occasions: list[Occasions] = [
             ImageChaos(self.clients, self.chaos),
             LogChaos(self.clients, self.chaos),
+            LostEntriesChaos(self.clients, self.chaos),
             Strangers(self.clients, self.chaos),
             HugeValues(self.clients, self.chaos),
             Operators(self.clients, self.chaos),

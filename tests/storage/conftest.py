@@ -7,7 +7,6 @@ import shutil
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -21,7 +20,6 @@ from redraft.node import turns
 from redraft.node.composition import Stored, add_groups, begin_to_serve, new_node
 from redraft.node.families.all import TABLE
 from redraft.node.flusher import Phase
-from redraft.node.log_damage import on_log_damaged
 from redraft.node.replica import Persist
 from redraft.server.shard_storage import DiskShardStorage
 from redraft.settings import Settings
@@ -100,13 +98,15 @@ class ShardNode:
         self.loaded_index = loaded[1].index
         self.node = new_node(self.settings, clock, rng, TABLE)
         logs = {group: self.store.group(group) for group in (CONFIG_GROUP, FIRST_SHARD_GROUP)}
+        self.node.memory.read(self.directory.lives(), None)
         add_groups(self.node, NodeId(1), logs, {FIRST_SHARD_GROUP: Stored(loaded, self.storage)})
         self.shard = self.node.shard
         assert not self.node.drive_raft()
         self.store.open_for_writing()
         self.image.open_for_writing()
         begin_to_serve(self.node, self._write)
-        self.store.survive_damage(partial(on_log_damaged, self.node))
+        self.node.memory.keep_lives = self.directory.keep_lives
+        self.store.survive_damage(self.node.log_repair)
         self.session = self.node.open_session("client", "node")
         self.answered = 0
         """Replies that the client has."""

@@ -1,22 +1,26 @@
-"""A log store that turns out to be damaged while its node runs: it is made anew, and the image covers what is lost."""
+"""A log store that turns out to be damaged while its node runs: it is made anew. The image covers the applied entries
+that are lost, and other nodes bring the rest again."""
 
 from __future__ import annotations
 
 import logging
 import shutil
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 from typing import Any
 
 import pytest
 
-from redraft.errors import DamagedDataError, StorageError
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, Index
+from redraft.errors import DAMAGE_ADVICE, DamagedDataError
+from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, Index, NodeId, Term
 from redraft.node.composition import flush_at_stop
 from redraft.node.stopping import ShutdownRequest
-from redraft.raft.messages import Entry, EntryKind
+from redraft.raft.messages import Append, ConfState, Entry, EntryKind, Position, SnapshotMeta
+from redraft.server.shard_storage import DiskShardStorage
 from redraft.storage import log_copy, log_store
+from redraft.storage.directory import DataDirectory
 from redraft.storage.log_reader import Hole, LogReader
 from redraft.storage.log_store import GroupUpdate, LogStore
 
@@ -51,16 +55,22 @@ def flip(log: Path, value: bytes | None) -> None:
                 file.write(bytes([byte ^ 4]))
 
 
+def flip_back(log: Path, value: bytes) -> None:
+    flip(log, bytes(byte ^ 4 * (place == 2000) for place, byte in enumerate(value)))
+
+
 def read_all(node: Any) -> object:
     """Read the whole log, and let no tick pass."""
     node.execute([b"REDRAFT", b"CHANGES", b"1", b"FROM", b"1"], [b"REDRAFT", b"CHANGES", b"1", b"FROM", b"-"])
     return node._take_replies()
 
 
-def come_to_rest(node: Any) -> None:
-    node.tick()
-    while node.node.flusher.active():
-        node.tick()
+def come_to_rest(node: Any) -> list[object]:
+    """Tick until the repair has ended; the replies."""
+    replies = node.tick()
+    while node.node.log_repair.is_under_way:
+        replies += node.tick()
+    return replies
 
 
 def assert_whole(node: Any, open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture) -> Any:
@@ -96,8 +106,8 @@ def test_a_write_that_rocksdb_refuses_goes_to_the_new_log(
     flip(node.path / "log", LAST)
     node.store.write([GroupUpdate(FIRST_SHARD_GROUP, node.store.group(FIRST_SHARD_GROUP).hard_state, [])])
     node.store._db.compact_range(None, None)
-    assert node.call(b"INCR", b"count") == 1
-    come_to_rest(node)
+    node.execute([b"INCR", b"count"])
+    assert come_to_rest(node) == [1]
     assert assert_whole(node, open_node, caplog).call(b"GET", b"count") == b"1"
 
 
@@ -128,31 +138,30 @@ def readable(log: Path) -> list[Entry]:
 
 
 def test_nothing_is_deleted_until_the_image_has_what_is_lost(node: Any) -> None:
-    """A power cut before that leaves a log that is refused, as the damaged one is, and has all that that has."""
     flip(node.path / "log", MIDDLE)
     before = readable(node.path / "log")
     read_all(node)
     assert readable(node.path / "log") == readable(node.path / "log.aside-1") == before
-    with pytest.raises(DamagedDataError, match="lacks the entries"):
-        LogStore(node.path / "log")
 
 
-def test_an_entry_that_is_not_applied_stops_the_node_and_its_files_stay(node: Any) -> None:
-    applied, value = node.shard.applied, Random(99).randbytes(5000)
-    entry = Entry(Index(applied.index + 1), applied.term, EntryKind.NORMAL, value)
-    node.store.write([GroupUpdate(FIRST_SHARD_GROUP, None, [entry])])
+def test_an_entry_that_is_not_applied_stops_a_node_that_is_alone_and_its_files_stay(node: Any) -> None:
+    value = Random(99).randbytes(5000)
+    node.execute([b"SET", b"last", value])
+    persists = node.node.drive_raft()
+    node._write(persists)
+    node.node.on_persisted(persists)
     node.store.write_out()
     node.store.empty_memory()
     flip(node.path / "log", value)
-    with pytest.raises(DamagedDataError, match=f"entry {entry.index} of shard 1 cannot be read, and this node has"):
-        node.store.group(FIRST_SHARD_GROUP).entries(entry.index, entry.index + 1, 1)
-    with pytest.raises(StorageError, match="takes nothing any more"):
-        node.store.sync()
+    assert node.tick() == []
+    index = node.shard.raft.last_index
+    with pytest.raises(DamagedDataError, match=f"entry {index} of shard 1 cannot be read, this node has not applied"):
+        node.tick()
+    assert "redraft repair" in DAMAGE_ADVICE, "the server adds it to each such error"
     node.close()
     assert [path.name for path in node.path.glob("log*")] == ["log"]
-    flip_back = bytes(byte ^ 4 * (place == 2000) for place, byte in enumerate(value))
-    flip(node.path / "log", flip_back)
-    assert readable(node.path / "log")[-1] == entry
+    flip_back(node.path / "log", value)
+    assert value in readable(node.path / "log")[-1].data
 
 
 def test_the_term_of_the_last_applied_entry_is_known_though_the_entry_is_damaged(node: Any) -> None:
@@ -163,26 +172,128 @@ def test_the_term_of_the_last_applied_entry_is_known_though_the_entry_is_damaged
     assert log.first_index() == applied.index + 1
 
 
-class PowerCut(BaseException):
-    """Nothing of what runs may go on."""
+class Cuts:
+    """Copies of a node's directory, as the end of its process would leave it after each step of a repair."""
+
+    STEPS = (
+        (log_copy, "_write"), (LogStore, "_open_copy"), (LogStore, "_write"), (DataDirectory, "keep_lives"),
+        (DiskShardStorage, "finish"), (log_store, "exchange"), (LogStore, "_delete_copies"),
+    )  # fmt: skip
+
+    def __init__(self, node: Any, patch: pytest.MonkeyPatch) -> None:
+        self._node = node
+        self.left: list[tuple[Path, int]] = []
+        """Each copy, and how many replies the client had by then."""
+        for owner, name in self.STEPS:
+            patch.setattr(owner, name, self._with_cut(getattr(owner, name)))
+        node.node.memory.keep_lives = node.directory.keep_lives
+
+    def _with_cut(self, step: Callable[..., None]) -> Callable[..., None]:
+        def do(*arguments: object, **options: object) -> None:
+            step(*arguments, **options)
+            path = self._node.path.with_name(f"cut-{len(self.left)}")
+            self.left.append((shutil.copytree(self._node.path, path, copy_function=_copy), self._node.answered))
+
+        return do
 
 
-@pytest.mark.parametrize("step", ["_read_through", "exchange", "_maybe_delete_copies"])
-def test_a_power_cut_while_the_copy_takes_the_place_of_the_log(
-    step: str, node: Any, open_node: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+def _copy(source: str, destination: str) -> None:
+    with suppress(FileNotFoundError):  # RocksDB deletes in a thread what it needs no more
+        shutil.copyfile(source, destination)
+
+
+def start_after_cut(open_node: Callable[..., Any], path: Path, damaged: bytes) -> tuple[Any, bool]:
+    """Start a node, and tell whether it has found the old store. That must lack nothing but the flipped bit."""
+    try:
+        return open_node(path), False
+    except DamagedDataError:
+        flip_back(path / "log", damaged)
+        return open_node(path), True
+
+
+def test_a_start_after_any_step_of_a_repair_finds_the_old_store_or_a_whole_one(
+    node: Any, open_node: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The store was refused for nothing that is on the disk, so the old one is as good as the new one."""
-
-    def cut(*arguments: object) -> None:
-        shutil.copytree(node.path, tmp_path / "left")
-        raise PowerCut
-
+    flip(node.path / "log", MIDDLE)
     with monkeypatch.context() as patch:
-        patch.setattr(next(each for each in (log_copy, log_store, LogStore) if hasattr(each, step)), step, cut)
-        with pytest.raises(PowerCut):
-            node.store._renew("a block had a wrong checksum when it was read")
-    assert open_node(tmp_path / "left").call(b"MGET", *VALUES) == [*VALUES.values()]
-    assert [path.name for path in (tmp_path / "left").glob("log*")] == ["log"]
+        cuts, answered = Cuts(node, patch), node.answered
+        node.store._renew("a block had a wrong checksum when it was read")
+        node.execute([b"INCR", b"count"])
+        assert come_to_rest(node) == [1]
+    found = []
+    for path, answered_then in cuts.left:
+        again, is_old = start_after_cut(open_node, path, MIDDLE)
+        assert again.call(b"MGET", *VALUES) == [*VALUES.values()]
+        assert answered_then == answered or again.call(b"GET", b"count") == b"1"
+        assert [each.name for each in path.glob("log*")] == ["log"]
+        again.close()
+        found.append(is_old)
+    assert found == sorted(found, reverse=True)
+    assert {*found} == {True, False}
+
+
+ENTRIES = [
+    Entry(Index(index), Term(term), EntryKind.NORMAL, data)
+    for index, (term, data) in enumerate([(1, b""), (1, MIDDLE), (2, LAST), (3, VALUES[b"key00"])], 1)
+]
+
+
+def append(follower: Any, entries: list[Entry], commit: int) -> None:
+    """Node 2, which leads term 3, sends entries behind those that the follower has."""
+    raft = follower.shard.raft
+    end = raft.log_end()
+    raft.step(Append(NodeId(2), raft.id, Term(3), end.index, end.term, entries, Index(commit), 0))
+    follower.node.stir()
+
+
+@pytest.fixture
+def follower(open_node: Callable[..., Any], tmp_path: Path) -> Any:
+    """One of three voters. It has applied the first of `ENTRIES`, and an earlier process has written all of them."""
+    with DataDirectory(tmp_path / "follower") as directory:
+        store = LogStore(directory.log_path)
+        for group in (CONFIG_GROUP, FIRST_SHARD_GROUP):
+            store.restore(group, SnapshotMeta(conf=ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))))
+        store.close()
+    first = open_node(tmp_path / "follower")
+    append(first, ENTRIES, commit=1)
+    first.tick()
+    first.store.write_out()
+    first.close()
+    return open_node(tmp_path / "follower")
+
+
+def test_a_start_after_any_step_finds_the_entries_that_a_follower_drops_or_that_it_has_forgotten(
+    follower: Any, open_node: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    flip(follower.path / "log", LAST)
+    with monkeypatch.context() as patch:
+        cuts = Cuts(follower, patch)
+        follower.store._renew("a block had a wrong checksum when it was read")
+        append(follower, [Entry(Index(5), Term(3), EntryKind.NORMAL, b"")], commit=1)
+        come_to_rest(follower)
+    assert follower.shard.raft.forgetful
+    assert follower.shard.raft.log_end() == Position(Term(1), Index(2))
+    follower.store.check()
+    found = set()
+    for path, _ in cuts.left:
+        again, is_old = start_after_cut(open_node, path, LAST)
+        assert again.shard.raft.unapplied() == (ENTRIES[1:] if is_old else ENTRIES[1:2])
+        found.add((is_old, again.shard.raft.forgetful))
+        again.close()
+    assert found == {(True, False), (True, True), (False, True)}
+
+
+def test_raft_knows_the_terms_of_unreadable_entries_until_it_drops_them(follower: Any) -> None:
+    flip(follower.path / "log", MIDDLE)
+    flip(follower.path / "log", LAST)
+    append(follower, [], commit=4)
+    follower.tick()
+    log = follower.store.group(FIRST_SHARD_GROUP)
+    assert log.unreadable_from == 2
+    assert [log.term(entry.index) for entry in ENTRIES[1:]] == [1, 2, 3]
+    assert follower.shard.raft.committed(Index(2), 1) == []
+    come_to_rest(follower)
+    assert follower.shard.raft.commit_index == log.hard_state.commit == log.last_index() == 1
 
 
 def test_a_disk_that_damages_the_copy_too_stops_the_node(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -69,6 +69,12 @@ class MemoryStorage:
         self._entries = self._entries[index - self.start.index :]
         self.start = start
 
+    def drop_entries(self, first: Index) -> None:
+        """Let go of the entries from `first` on, also of committed ones."""
+        assert first > self.start.index
+        del self._entries[first - self.start.index - 1 :]
+        self.hard_state = structs.replace(self.hard_state, commit=min(self.hard_state.commit, Index(first - 1)))
+
     def restore(self, meta: SnapshotMeta) -> None:
         """Begin anew after an installed snapshot."""
         self.start = meta

@@ -75,6 +75,9 @@ class DictStorage:
     def compact_log(self, index: Index) -> None:
         self.log.compact(index)
 
+    def drop_log(self, first: Index) -> None:
+        self.log.drop_entries(first)
+
     def digest(self) -> Callable[[], ImageDigest]:
         records, point = sorted(self.records.items()), self.point
         assert point is not None
