@@ -1,13 +1,15 @@
-"""Directories that are lost, go back to an older copy, or are copied and started beside the original.
+"""Directories that are lost, go back to an older copy, are copied and started, or are damaged under their node.
 
 It is one at a time, so a majority has all that was ever acknowledged. What should not be is kept in `findings`.
 """
 
 from __future__ import annotations
 
+import os
 import random
 import shutil
 import time
+from contextlib import ExitStack, suppress
 
 from chaos.members import Members
 from chaos.nodes import Nodes
@@ -19,6 +21,9 @@ CATCH_UP_SECONDS = 60.0
 REMOVALS = 20
 MEANWHILE_ENTRIES = 100
 """So many entries a directory that goes back does not know, at least."""
+FLIPS = 4
+"""How many bits of each file of a running node's log are turned over."""
+FOUND, REPAIRED = "the log of this node is damaged", "the log of this node was made anew"
 
 
 class Directories:
@@ -67,6 +72,36 @@ class Directories:
         self._catch_up(node)
         return f"node {node}"
 
+    def damage_log(self, node: int) -> str:
+        """Turn over bits of a running node's log, and have it read them: it must repair the log, and go on. Raises
+        TimeoutError."""
+        nodes = self._nodes
+        # After a start the entries are in sorted files, and not in memory.
+        nodes.stop(node)
+        nodes.start(node)
+        nodes.wait_until_it_follows(node)
+        before = len(nodes.log(node).read_bytes())
+
+        def has_said(words: str) -> bool:
+            return words.encode() in nodes.log(node).read_bytes()[before:]
+
+        with ExitStack() as files:
+            places = []
+            for path in sorted(nodes.data(node).glob("log/*.sst")):
+                with suppress(FileNotFoundError):  # RocksDB has merged it just now
+                    file = files.enter_context(path.open("r+b")).fileno()
+                    places += [(file, at) for at in self._random.sample(range(os.fstat(file).st_size // 2), FLIPS)]
+            _flip(places)
+            for shard in nodes.shards.applied(node):
+                nodes.ask(node, "REDRAFT", "CHANGES", str(shard), "FROM", "-", seconds=END_SECONDS)
+            time.sleep(0.2)  # the node's own log is written in a thread
+            if not has_said(FOUND):
+                _flip(places)  # a later start would refuse them
+                return f"node {node} has not read the bits"
+        wait_until(lambda: has_said(REPAIRED), f"node {node} does not repair its log", END_SECONDS)
+        self._catch_up(node)
+        return f"node {node} has repaired its log"
+
     def _catch_up(self, node: int, more: int = 0) -> None:
         """Wait until a node has applied all that the leader has now, and so many entries more. Raises TimeoutError."""
         nodes = self._nodes
@@ -93,3 +128,9 @@ class Directories:
             self._members.findings.append(f"node {twin}, a copy of node {node}, goes on: {said}")
         nodes.retire(twin)
         return f"node {node}: {said}"
+
+
+def _flip(places: list[tuple[int, int]]) -> None:
+    """Turn over one bit at each place, which is a descriptor and an offset."""
+    for file, at in places:
+        os.pwrite(file, bytes([os.pread(file, 1, at)[0] ^ 4]), at)
