@@ -130,8 +130,9 @@ class Disk:
         del self._unsynced[:mark]
 
     def go_aside(self) -> None:
-        """The store is damaged: it stays as it is, and batches go to a copy. Raises StorageError."""
-        self.sync()
+        """The store is damaged: it stays as it is, and batches go to a copy."""
+        if not self.fails:  # else the next write ends the process
+            self.sync()
         self._is_aside = True
 
     def replace_damaged(self) -> None:

@@ -5,8 +5,8 @@ them, wherever it was just then. The log is cut behind them once the image has t
 stops in order.
 
 Entries that are not applied are damaged by a kind of its own, `lose_entries`: the node drops them, and has forgotten.
-As with disks that are put back (`sim.forgetting_chaos`), that happens to one machine at a time, and only where others
-vote too.
+As with disks that are put back (`sim.forgetting_chaos`), that happens to one machine at a time, where others vote
+too, and none of them is lost for good.
 
 The damage ends with the process, as that of an image does (`sim.image_chaos`). So a crash within the repair leaves the
 old store, which a start can read, and nothing of what was written to its copy: all that was promised must be there.
@@ -67,9 +67,11 @@ class LostEntriesChaos(Occasions):
         shards = [side.shard for side in machine.node.sides if self._may_lose(machine, side.shard)]
         if not shards or any(each.forgets() or each.lost for each in cluster.machines.values()):
             return False
+        if self._is_voter_lost():
+            return False  # a forgetful node waits for it, and its removal may need the vote of that node
         shard = random.choice(shards)
         applied = shard.applied.index
-        last = random.randint(applied + 1, shard.raft.log_end().index)
+        last = random.randint(applied + 1, shard.raft.status().stable_index)
         first = random.randint(shard.raft.first_index if random.random() < 0.3 else applied + 1, last)
         store.logs[shard.group].damage(Index(first), Index(last))
         store.refuses_writes = store.refuses_writes or random.random() < 0.5
@@ -80,13 +82,20 @@ class LostEntriesChaos(Occasions):
             cluster.events.after(random.randint(0, 100 * MS), lambda _: self._crash(machine, life))
         return True
 
+    def _is_voter_lost(self) -> bool:
+        """Whether a node that never comes back is still a member, by the table or by some node's log."""
+        cluster = self._cluster
+        lost = [each.id for each in cluster.machines.values() if each.buried]
+        confs = [conf for each in cluster.up() for _, raft in each.rafts() for conf in (raft.conf, raft.applied_conf)]
+        return any(node in cluster.members() or any(conf.has(node) for conf in confs) for node in lost)
+
     @staticmethod
     def _may_lose(machine: Machine, shard: Shard) -> bool:
         """Whether a shard has unapplied entries on disk, and other voters with them and without."""
         raft = shard.raft
         has_others = len(raft.conf.voters) > 1 and len(raft.applied_conf.voters) > 1
         is_on_disk = machine.disk.logs[shard.group].start.index <= shard.applied.index and not raft.installs
-        return has_others and is_on_disk and shard.applied.index < raft.log_end().index
+        return has_others and is_on_disk and shard.applied.index < raft.status().stable_index
 
     def _crash(self, machine: Machine, life: int) -> None:
         """End the process within the repair, or just after it, and start it again."""
