@@ -249,7 +249,7 @@ class Node(Side):
         self.slices.check()
         assert all(side.plain == self.is_plain() for side in self.sides)
         if not self.loading:
-            for part in (self.config, self.turns, self.memory):
+            for part in (self.config, self.turns, self.memory, self.slot_map):
                 part.check()
             if self.spreads is not None:
                 self.spreads.check()

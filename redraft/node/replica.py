@@ -125,7 +125,8 @@ class Replica:
         self._shard = shard
         self._storage = storage
         self._last_input_ns = 0
-        self._ownership = shard.keyspace.ownership
+        self._ownership, self._conf = shard.keyspace.ownership, shard.applied.conf
+        """The shard's slots and members when the map of slots followed them last."""
         self._lets_go = False
         self.is_deaf = False
         """Whether it takes nothing from other members, since it may be about to let go of all that it has."""
@@ -200,9 +201,8 @@ class Replica:
             if ready.committed or ready.snapshot is not None:
                 self._applied_ms = node.steady_ms
                 outcomes = shard.apply_committed(ready)
-                if shard.keyspace.ownership is not self._ownership:
-                    self._ownership = shard.keyspace.ownership
-                    node.follow_slots()
+                if shard.keyspace.ownership is not self._ownership or shard.applied.conf is not self._conf:
+                    self._follow_slots()
                 self.deliver(outcomes)
                 node.membership.step()
                 node.blocking.on_served(shard.executor.take_served())
@@ -220,6 +220,11 @@ class Replica:
         if node.durability_waits.wanted:
             node.durability_waits.step()
         return None
+
+    def _follow_slots(self) -> None:
+        """Have the map of slots follow this replica: it goes by the replica's slots only while that is a member."""
+        self._ownership, self._conf = self._shard.keyspace.ownership, self._shard.applied.conf
+        self._node.follow_slots()
 
     def _is_late(self) -> bool:
         """Whether the tick has lasted long, and what earlier leaders have committed is still to be applied: a node that
@@ -282,8 +287,7 @@ class Replica:
         self.deliver(self._shard.fail_in_flight(self._shard.raft.term))
         node.blocking.begin_reads_again()
         replace()
-        self._ownership = self._shard.keyspace.ownership
-        node.follow_slots()
+        self._follow_slots()
         node.prepared_snapshot = None
         node.blocking.on_log_skipped()
         node.watches.on_leadership_lost()

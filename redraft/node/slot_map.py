@@ -3,7 +3,8 @@
 Theory (design section 12). The config table says whose each slot is. A move is decided by the logs of two shards
 (`keyspace.ownership`), and the table hears of it after that. So where this node has one of the two, it goes by that: a
 slot that was sealed and is not given yet is *shut*, and commands for it wait. A slot is also shut if a local replica
-has given it away while the table still assigns it there: the table is behind, and its next version will name the owner.
+has given it away while the table, or a move in it, still leads there: the table is behind, and a later version will
+name the owner.
 After a recovery all slots are shut until it is settled who has each (`settling`).
 
 What this leaves out: what waits while a slot is shut (`switch`), and how slots move (`moving`).
@@ -102,13 +103,15 @@ class SlotMap:
         return self._epochs.get(group, 0)
 
     def refresh(self) -> bool:
-        """Update the map after a change of the table or of a shard's slots. Returns whether the map has changed."""
+        """Update the map after a change of the table, of a shard's slots, or of whether this node holds a shard.
+        Returns whether the map has changed."""
         node = self._node
         table = node.config.table
         if not table.shards:
             return self._refresh_without_table()
         self._epochs = {group: record.epoch for group, record in table.shards.items()}
         owned, moved, shut = list[tuple[int, SlotRanges]](), 0, 0
+        arrived: dict[GroupId, int] = {}
         self.done &= table.moves.keys()
         for group, record in table.shards.items():
             owned.append((place_of(group), record.slots))
@@ -121,6 +124,7 @@ class SlotMap:
             if is_given or (taken is not None and taken.is_owned):
                 owned.append((place_of(move.to), move.slots))
                 moved |= bits_of(move.slots)
+                arrived[move.to] = arrived.get(move.to, 0) | bits_of(move.slots)
             elif given is not None:
                 shut |= bits_of(given.slots)
         for side in node.sides:
@@ -131,7 +135,8 @@ class SlotMap:
                 continue
             told = table.shards.get(side.shard.group)
             if told is not None and ownership.epoch > told.epoch:
-                shut |= bits_of(told.slots) & ~bits_of(ownership.slots) & ~moved
+                routed_here = bits_of(told.slots) & ~moved | arrived.get(side.shard.group, 0)
+                shut |= routed_here & ~bits_of(ownership.slots)
             for number, each in ownership.leaving.items():
                 if number > table.last_move:
                     shut |= bits_of(each.slots)
@@ -171,6 +176,11 @@ class SlotMap:
             return None
         shard = self._node.sides[place_of(group)].shard
         return shard.keyspace.ownership if shard.is_held else None
+
+    def check(self) -> None:
+        """Assert that the map has followed every change."""
+        has_changed = self.refresh()
+        assert not has_changed, "the map of slots is out of date"
 
 
 def _give(places: list[int], ranges: SlotRanges, place: int) -> None:

@@ -20,7 +20,7 @@ from redraft.node.standing import Remembered
 from redraft.node.switch import LEADERS_MS
 from redraft.raft.messages import EntryKind
 from redraft.slots import key_slot
-from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.memory_log import MemoryStorage
 from support.processes import ReplyError
 from support.shards import SplitWorld, WorldOfFew, place_of
@@ -702,3 +702,29 @@ def test_who_has_left_is_told_of_when_the_config_group_is_back_though_the_shard_
         fleet.start(node)
     run(fleet, 5000)
     assert (tables[-1].shards[side.shard.group].leaving, tables[-1].shards[side.shard.group].left) == ((), ())
+
+
+def test_who_gets_a_shard_while_its_table_is_old_takes_no_write_for_slots_that_have_left(fleet: Fleet) -> None:
+    """The third node has the first shard's slots by a snapshot, and becomes a member only by a later entry."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    run(fleet, 20 * RAFT_TICK_MS)  # until the cluster may use what its nodes know
+    key, behind = next(key for key in KEYS if place(fleet, key) == 0), fleet[3].node
+    slot = key_slot(key.encode())
+    with deaf(behind.config.raft):
+        fleet[4].node.changes.ask(MoveSlots(((slot, slot),), GroupId(3)), lambda _: None)
+        run(fleet, 40 * RAFT_TICK_MS)
+        fleet[1].node.sides[0].flusher.request()
+        run(fleet, 1000)
+        assert move(fleet, 1, 1, 3) == b"OK"
+        run(fleet, 1000)
+        first = fleet[1].node.sides[0]
+        first.leadership.hand_over(first.shard.raft, behind.id)
+        first.stir()
+        run(fleet, 2 * RAFT_TICK_MS)
+        assert behind.sides[0].serves
+        client = fleet[3].connect()
+        client.ask(f"SET {key} v")
+        fleet.settle()
+    assert answers(fleet, client) == [b"OK"]
+    assert say(fleet, fleet[4].connect(), f"GET {key}") == [b"v"]

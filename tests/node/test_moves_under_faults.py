@@ -9,7 +9,7 @@ from redraft.cluster.slot_moves import CancelMove, MoveSlots
 from redraft.ids import GroupId
 from redraft.keyspace import library
 from redraft.slots import key_slot, ranges_of
-from support.fleet import Fleet, say
+from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.shards import finish_moves, fleet_of_four
 
 
@@ -192,3 +192,26 @@ def test_who_waits_for_slots_in_vain_is_told_what_is_missing(fleet: Fleet, is_cu
     [error] = client.replies()
     assert str(error).startswith("CLUSTERDOWN")
     assert said in str(error)
+
+
+def test_a_leader_whose_table_still_has_a_move_takes_no_write_for_slots_that_have_moved_on(fleet: Fleet) -> None:
+    """The second node brings a slot to the first shard, and hears nothing of the config group from then on. When it
+    comes to lead that shard, the slot is the third one's."""
+    key, behind = key_of_second_shard(), fleet[2].node
+    ask_to_move(fleet, key, 1)
+    assert behind.config.table.moves
+    with deaf(behind.config.raft):
+        finish_moves(fleet)
+        ask_to_move(fleet, key, 3)
+        finish_moves(fleet)
+        first = fleet[1].node.sides[0]
+        first.leadership.hand_over(first.shard.raft, behind.id)
+        first.stir()
+        fleet.pass_time(2 * RAFT_TICK_MS)
+        assert behind.sides[0].serves
+        client = fleet[2].connect()
+        client.ask(f"SET {key} v")
+        fleet.settle()
+    fleet.pass_time(10 * RAFT_TICK_MS)
+    assert client.replies() == [b"OK"]
+    assert say(fleet, fleet[3].connect(), f"GET {key}") == [b"v"]

@@ -101,6 +101,8 @@ class Cluster:
         or only said to whoever leads the shard."""
         self.on_each_move: Callable[[bytes, int, bool], None] = lambda *_: None
         """Hears the same, all the time."""
+        self.lagging: tuple[GroupId, NodeId] | None = None
+        """The replica to which all entries are lost for now (`sim.lagging`)."""
         self.leaps: list[Leap] = []
         self.machines: dict[int, Machine] = {}
         voters = tuple(NodeId(number) for number in range(1, size + 1))
@@ -302,6 +304,7 @@ class Cluster:
     def calm(self) -> None:
         """Take back every fault, and start whoever is down."""
         network = self.network
+        self.lagging = None
         network.slow.clear()
         network.delays.slow_part = 0.0
         for sender, to in list(network.blocked):

@@ -49,6 +49,9 @@ OF_MOVES = (
         ("node/move_carrier.py", "        for part in self._parts(self._take_changes()):\n            last +=",
          "        for part in ():\n            last +="),
     ), shards=3, only="move"),
+    Mutation("map-before-membership", "a node that has become a member of a shard routes as if it were none", (
+        ("node/replica.py", " or shard.applied.conf is not self._conf:", ":"),
+    ), shards=3, copies=3, only="move change_members flush lagging_replica"),
     Mutation("new-log-is-trusted", "who has lost the log of a shard that was added votes with an empty one", (
         ("node/composition.py", "    node.memory.begin_group(side.shard.group, raft)\n", ""),
     ), shards=2, only="new_shard"),

@@ -22,6 +22,7 @@ from sim.full_disks import FullDisks
 from sim.hoards import Hoards
 from sim.huge_values import HugeValues
 from sim.image_chaos import ImageChaos
+from sim.lagging import LaggingReplicas
 from sim.log_chaos import LogChaos, LostEntriesChaos
 from sim.long_scripts import LongScripts
 from sim.occasions import Occasions
@@ -159,6 +160,7 @@ class Run:
             HugeValues(self.clients, self.chaos),
             Operators(self.clients, self.chaos),
             LongScripts(self.clients, self.chaos),
+            LaggingReplicas(self.clients, self.chaos),
         ]
 
     def go(self, virtual_ns: int) -> None:

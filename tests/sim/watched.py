@@ -21,7 +21,7 @@ from redraft.node.reads import Reads
 from redraft.node.session import Session
 from redraft.node.side import Side
 from redraft.raft.member import RaftNode
-from redraft.raft.messages import AnyMessage
+from redraft.raft.messages import AnyMessage, Append
 from redraft.raft.ready import ReadState, Ready
 from redraft.shard.batch import Batch
 from redraft.shard.shard import AppliedPoint, Outcome, Shard
@@ -48,7 +48,8 @@ class WatchedPeers(Peers):
         """Send messages of a group."""
         for message in messages:
             queue = self._frame(message.to)
-            if queue is not None:
+            is_lost = isinstance(message, Append) and self._cluster.lagging == (group, message.to)
+            if queue is not None and not is_lost:
                 self._cluster.watch_message(self._machine, group, message)
                 queue.raft.append((group, message))
 

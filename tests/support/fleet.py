@@ -6,8 +6,13 @@ clients. Frames arrive at the next tick of their receiver, in order. `tick_all` 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+from unittest import mock
+
 from redraft.ids import NodeId
 from redraft.node.peers import decode_frame
+from redraft.raft.member import RaftNode
 from redraft.raft.messages import ConfState, SnapshotMeta
 from support.world import Client, World
 
@@ -171,3 +176,10 @@ def say(fleet: Fleet, client: Client, *lines: str) -> list[object]:
     client.ask(*lines)
     fleet.settle()
     return client.replies()
+
+
+@contextmanager
+def deaf(raft: RaftNode) -> Iterator[None]:
+    """A member of one group takes no message meanwhile, while its node hears all else."""
+    with mock.patch.object(raft, "step", return_value=None):
+        yield
