@@ -100,6 +100,13 @@ class CommandTable:
         """The command of that name in any case, or None."""
         return self.by_name.get(name) or self.by_name.get(name.lower())
 
+    def maybe_called(self, argv: list[bytes]) -> Command | None:
+        """The command or sub-command that a client means by an `argv` that `lookup` has seen, whatever its arity."""
+        command = self.find(argv[0]) if type(argv[0]) is OwnName else self.maybe_get(argv[0])
+        if command is not None and command.subcommands and len(argv) > 1:
+            return command.subcommands.get(argv[1].lower())
+        return command
+
     def lookup(self, argv: list[bytes]) -> Command:
         """The command or sub-command that a client calls by `argv`, its arity checked. Raises CommandError in Redis's
         words."""
@@ -116,7 +123,8 @@ class CommandTable:
         return self._look_up(argv, internal=False)
 
     def lookup_logged(self, argv: list[bytes]) -> Command:
-        """As `lookup_forwarded`, the log's own words among them."""
+        """As `lookup_forwarded`, the log's own words among them. It also counts a call with the wrong number of
+        arguments; a client's is counted when it is answered, since it may be looked up more than once."""
         return self._look_up(argv, internal=True)
 
     def _look_up(self, argv: list[bytes], *, internal: bool) -> Command:
@@ -134,7 +142,7 @@ class CommandTable:
                 raise errors.wrong_subcommand(argv) if command.name == "debug" else errors.unknown_subcommand(argv)
             command = sub
         if not command.accepts(len(argv)):
-            raise CommandError(self.reject(command))
+            raise CommandError(self.reject(command)) if internal else errors.wrong_arity(command.name)
         return command
 
     @staticmethod

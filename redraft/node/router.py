@@ -444,7 +444,10 @@ class Router:
     def refuse(self, session: Session, argv: list[bytes], error: CommandError) -> CommandError:
         """Refuse a command, and return its answer. A refusal in a transaction spoils it; a refused EXEC ends it, and
         says so even where there is none, as in Redis."""
-        command = self._node.table.find(argv[0])
+        command = self._node.table.maybe_called(argv)
+        if command is not None and not command.accepts(len(argv)) and not command.internal:
+            self._node.table.reject(command)
+            session.last_command = command
         if command is None or EXECUTES_QUEUE not in command.traits:
             session.multi_failed = session.multi is not None
             return error

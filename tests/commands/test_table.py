@@ -207,11 +207,11 @@ def test_redis_refuses_in_these_words(redis_server: RedisServer) -> None:
     real.close()
 
 
-def test_a_wrong_number_of_arguments_is_counted_as_a_rejected_call() -> None:
+def test_a_wrong_number_of_arguments_in_the_log_is_counted_as_a_rejected_call() -> None:
     table = CommandTable(TABLE)
-    for _ in range(2):
+    for look_up in (table.lookup_logged, table.lookup, table.lookup_forwarded, table.lookup_logged):
         with pytest.raises(CommandError):
-            table.lookup([b"GET"])
+            look_up([b"GET"])
     get = table.maybe_get(b"get")
     assert get is not None
     assert (get.rejected_calls, get.calls) == (2, 0)

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from support.fleet import Fleet
+from support.fleet import Fleet, say
 from support.world import World
 
 CASES = [
@@ -20,6 +20,7 @@ CASES = [
     ((), ["POST /"] * 3),
     (("MULTI",), ["EXEC a"] * 3),
     (("MULTI",), ["NOSUCH"] * 3),
+    (("MULTI",), ["NOSUCH", "exec|"]),
     (("CLIENT REPLY SKIP",), ["NOSUCH"] * 3),
     (("CLIENT REPLY OFF",), ["NOSUCH"] * 3),
     (("SUBSCRIBE c",), ["GET a", "GET b"]),
@@ -70,6 +71,29 @@ def test_runs_keep_their_places_among_what_a_follower_passes_on() -> None:
         fleet.elect()
         outcomes.append(outcome(fleet[2], fleet.settle, chunks))
     assert outcomes[0] == outcomes[1]
+
+
+@pytest.mark.parametrize("before", ["SET a v", "GET a"], ids=["forwarded", "waits for a read index"])
+@pytest.mark.parametrize(("line", "name"), [("SET a", b"set"), ("CLIENT GETNAME a", b"client|getname")])
+def test_a_follower_counts_a_wrong_call_once_that_has_to_wait(
+    fleet: Fleet, before: str, line: str, name: bytes
+) -> None:
+    client, command = fleet[2].connect(), fleet[2].node.table.find(name)
+    say(fleet, client, before, line)
+    assert command is not None
+    assert command.rejected_calls == 1
+    assert client.session.last_command is command
+
+
+@pytest.mark.parametrize("name", ["exec|", "EXEC"])
+def test_an_unknown_command_that_resembles_exec_does_not_end_a_transaction(name: str) -> None:
+    world = World()
+    world.node.table.rename((("exec", "commit"),))
+    client = world.connect()
+    client.pipeline("MULTI", name)
+    assert client("SET a v") == b"QUEUED"
+    client("COMMIT now")
+    assert client("GET a") is None
 
 
 def test_line_ends_in_unknown_commands_do_not_end_their_errors() -> None:
