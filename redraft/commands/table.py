@@ -101,8 +101,11 @@ class CommandTable:
         return self.by_name.get(name) or self.by_name.get(name.lower())
 
     def maybe_called(self, argv: list[bytes]) -> Command | None:
-        """The command or sub-command that a client means by an `argv` that `lookup` has seen, whatever its arity."""
-        command = self.find(argv[0]) if type(argv[0]) is OwnName else self.maybe_get(argv[0])
+        """The command or sub-command that a client calls by `argv`, renamed or not, whatever its arity."""
+        name = argv[0]
+        command = self.by_name.get(name) or self.by_name.get(name.lower())
+        if command is None and (own := name if type(name) is OwnName else self._renamed.get(name.lower())):
+            command = self.find(own)
         if command is not None and command.subcommands and len(argv) > 1:
             return command.subcommands.get(argv[1].lower())
         return command

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING
 
 from redraft.commands import parse
 from redraft.commands.command import Command
+from redraft.commands.table import OwnName
 from redraft.commands.traits import GREETS, PUBLISHES, SELECTS
 from redraft.errors import CommandError
 from redraft.node.greeting import protocol_after
@@ -30,8 +31,8 @@ if TYPE_CHECKING:
 PLACEHOLDER = b"UNWATCH"
 """Sent in place of a transaction that needs no data: the leader then only says whether a watched key was changed."""
 
-AGAIN = [b"EXEC"]
-"""The command that executes a transaction which was put back into its session's queue."""
+AGAIN: list[bytes] = [OwnName(b"EXEC")]
+"""The command that executes a transaction which was put back into its session's queue, however EXEC is renamed."""
 
 Queued = list[tuple[Command, list[bytes]]]
 """What MULTI has queued."""

@@ -171,7 +171,9 @@ class Switch:
             elif at is not None and at < len(argv):
                 found = places[key_slot(argv[at])]
             else:
-                command = self._command(argv)
+                command = self._node.table.maybe_called(argv)
+                if command is None and session.is_guest:  # names and levels are looked at where the client is
+                    command = self._node.table.find(argv[0])
                 if command is not None and not BY_STATE.isdisjoint(command.traits) and position > begin:
                     self._hand(place, session, commands[begin:position], None, permission)
                     begin = position
@@ -274,7 +276,7 @@ class Switch:
 
     def _asks_for_leaders(self, argv: list[bytes]) -> Command | None:
         """The command, if it asks who leads the shards."""
-        command = self._command(argv)
+        command = self._node.table.maybe_called(argv)
         return command if command is not None and AWAITS_LEADER in command.traits else None
 
     def _are_all_led(self) -> bool:
@@ -296,12 +298,6 @@ class Switch:
         if place:
             permission = side.leadership.standing or side.leadership.permission()
         side.router.route(session, commands, packed, permission)
-
-    def _command(self, argv: list[bytes]) -> Command | None:
-        command = self._node.table.maybe_get(argv[0])
-        if command is not None and command.subcommands and len(argv) > 1:
-            return command.subcommands.get(argv[1].lower())
-        return command
 
     def _place(self, session: Session, command: Command, argv: list[bytes]) -> int:
         """The place of a command's shard, or SEVERAL."""

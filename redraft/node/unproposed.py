@@ -88,6 +88,7 @@ def _look_again(node: Host, session: Session, pieces: list[_Piece]) -> bool:
         if len(queued) < len(transaction.steps):
             return False  # some of it is done already
         session.begin_multi(queued)
+        argvs = [AGAIN]
         session.watch_dirty = bool(transaction.watched)  # nobody has watched these keys since
     session.segments.clear()
     session.backlog.extendleft(reversed(argvs))

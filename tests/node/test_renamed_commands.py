@@ -8,6 +8,7 @@ from redraft.errors import UserError
 from redraft.settings import Settings
 from support.fleet import Fleet, say
 from support.processes import ReplyError
+from support.shards import WorldOfFour, fleet_of_four
 from support.world import World
 
 RENAMED = (("flushall", ""), ("set", "put"), ("config", "c0nfig"))
@@ -54,3 +55,24 @@ def test_lines_add_up() -> None:
     settings = Settings.from_command_line(["--rename-command", "FLUSHALL", "", "--rename-command", "SET", "Put"])
     assert settings.rename_command == (("flushall", ""), ("set", "put"))
     settings.check()
+
+
+def test_a_renamed_command_goes_to_the_shard_of_its_keys() -> None:
+    world = WorldOfFour()
+    world.node.table.rename((("set", "put"), ("dbsize", "size"), ("exec", "commit")))
+    client = world.connect()
+    for key in "abcd":
+        assert client.pipeline(f"PUT {key} 1", "MULTI", f"INCR {key}", "COMMIT") == [b"OK", b"OK", b"QUEUED", [2]]
+        assert client("GET", key) == b"2"
+    assert client("SIZE") == 4
+
+
+def test_a_renamed_command_that_was_passed_on_finds_its_shard_again_when_the_slots_have_changed() -> None:
+    fleet = fleet_of_four()
+    leader, client = fleet[2], fleet[3].connect()
+    leader.node.table.rename((("set", "put"),))
+    leader.connect()("CLIENT PAUSE 100000")
+    assert say(fleet, client, "SET a 1") == []
+    leader.node.slot_map.version += 1
+    leader.connect()("CLIENT UNPAUSE")
+    assert say(fleet, client, "GET a") == [b"OK", b"1"]

@@ -123,3 +123,12 @@ def test_where_nobody_leads_in_time_it_is_refused(fleet: Fleet) -> None:
     assert client.replies() == []
     fleet.pass_time(HOLD_MS)
     assert client.replies() == [ReplyError(NO_LEADER)]
+
+
+def test_the_next_leader_does_a_transaction_though_exec_was_renamed(fleet: Fleet) -> None:
+    know_each_other(fleet)
+    fleet[1].node.table.rename((("exec", "commit"),))
+    client = fleet[1].connect()
+    gather(fleet, (client, ("MULTI", "INCR n", "COMMIT")))
+    lose(fleet)
+    assert client.replies() == [b"OK", b"QUEUED", [1]]
