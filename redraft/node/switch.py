@@ -268,7 +268,11 @@ class Switch:
             elif is_late:
                 del self._held_until_ms[session]
                 argv = session.backlog.popleft()
-                if asks is not None:
+                found = self._node.sides[0].resolver.resolve(session, argv, may_serve=True)
+                if found.error is not None:
+                    desk.unblock(session, NO_REPLY)
+                    router.act(session, found, argv, None)
+                elif asks is not None:
                     desk.unblock(session, router.session_reply(session, asks, argv, None))
                 else:
                     text = IS_MOVING if self._node.config.raft.leader_id != NO_NODE else NO_LEADER

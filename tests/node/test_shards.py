@@ -11,6 +11,7 @@ from redraft.ids import NO_NODE, NodeId
 from redraft.keyspace.library import sha1
 from redraft.node import balance
 from redraft.node.own_part import NEWS_MS
+from redraft.node.switch import LEADERS_MS
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import SplitWorld, WorldOfFew, WorldOfFour, know_each_other, place_of
@@ -529,3 +530,12 @@ def test_a_scan_of_each_leader_finds_all_keys_though_others_lead_by_then(
     fleet.pass_time(NEWS_MS + RAFT_TICK_MS)
     scan(2, 100)
     assert found == {key.encode() for key in KEYS}
+
+
+def test_a_client_without_the_password_is_not_told_the_slots_while_a_shard_has_no_leader() -> None:
+    fleet = Fleet(world=WorldOfFour, requirepass="secret")
+    client = fleet[1].connect()
+    client.ask("CLUSTER SLOTS")
+    fleet.cut(1)
+    fleet.pass_time(LEADERS_MS + 100)
+    assert client.raw == b"-NOAUTH Authentication required.\r\n"
