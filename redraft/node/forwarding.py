@@ -297,6 +297,8 @@ class Forwarding:
             read = self._unapplied_indexes.popleft()
             permission = node.reads.maybe_permission(read)
             for request in [each for each in self.held.values() if each.round == read.context]:
+                if self.held.get(request.session.id) is not request:
+                    continue  # one of those before it has ended it
                 if permission is None or node.shard.raft.leader is None or node.leadership.hands_over():
                     # One of those before it has this node hand over: the successor gets it.
                     request.round = 0

@@ -202,3 +202,18 @@ def test_a_read_index_does_not_permit_a_read_that_came_in_after_it_was_asked_for
     under_way.reads.append(reads.gathered.pop())
     with pytest.raises(OutdatedPermissionError):
         fleet.settle()
+
+
+@pytest.mark.parametrize("line", ["BLPOP list 0", "XREAD BLOCK 0 STREAMS stream $"])
+def test_a_read_index_executes_nothing_that_was_ended_by_an_earlier_command_of_its_round(
+    fleet: Fleet, line: str
+) -> None:
+    client, other = fleet[1].connect(), fleet[1].connect()
+    end_the_lease(fleet)
+    client.ask("GET k", f"CLIENT UNBLOCK {other.id}")
+    other.ask(line, "PING")
+    fleet.tick_all()
+    end_the_lease(fleet)  # the answers come too late to renew it
+    fleet.settle()
+    assert client.replies() == [None, 1]
+    assert other.replies() == [None, b"PONG"]
