@@ -44,6 +44,8 @@ class Desk:
         self.parts: dict[int, Session] = {}
         """Sessions without a client: they do one shard's share of a command (see `spread`), or speak for the node (see
         `moving`)."""
+        self.guests: dict[Session, Callable[[Session], None]] = {}
+        """The sessions of other nodes' clients, each with what sends its answer (see `guests`)."""
         self.outgoing: dict[Session, None] = {}
         """Sessions with something ready to be sent, or to be closed, in order (a dict, since a set has no order)."""
         self.soon: dict[Session, None] = {}
@@ -126,6 +128,14 @@ class Desk:
         """No client needs a password any more."""
         for session in self.clients.values():
             session.set_authenticated(True)
+
+    def answer_guests(self) -> None:
+        """Take the guests out of `outgoing`, and send what they were answered. A guest may have gone on in a tick that
+        does not visit its shard: after a pause, in a later turn, or at a shard to which its slots have moved."""
+        guests = self.guests
+        for guest in [session for session in self.outgoing if session in guests]:
+            del self.outgoing[guest]
+            guests[guest](guest)
 
     def take_outgoing(self) -> dict[Session, None]:
         """The sessions whose clients are to be sent something, in order; from now on others are gathered."""

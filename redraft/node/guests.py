@@ -88,8 +88,6 @@ class Guests:
     def __init__(self, node: Host) -> None:
         self._node = node
         self._guests: dict[tuple[NodeId, int], Session] = {}
-        self._sessions: set[Session] = set()
-        """All guests."""
         self._unanswered: dict[Session, tuple[NodeId, Request]] = {}
         """The guests whose requests are not answered yet."""
         self._unsent: dict[NodeId, list[Answer]] = {}
@@ -185,7 +183,7 @@ class Guests:
             )
             guest.is_guest, guest.side = True, self._node.place
             self._guests[sender, number] = guest
-            self._sessions.add(guest)
+            self._node.desk.guests[guest] = self._send_answer
         return guest
 
     def maybe_asker(self, guest: Session) -> tuple[NodeId, int] | None:
@@ -214,7 +212,7 @@ class Guests:
         """A session of another node is gone."""
         guest = self._guests.pop((sender, number), None)
         if guest is not None:
-            self._sessions.discard(guest)
+            del self._node.desk.guests[guest]
             self._unanswered.pop(guest, None)
             self._node.desk.close(guest)
 
@@ -248,24 +246,20 @@ class Guests:
     def _is_done(guest: Session) -> bool:
         return guest.blocked is None and not guest.segments and not guest.backlog
 
-    def collect_answers(self) -> None:
-        """Send what the guests were answered. Called before the tick's replies leave."""
-        if not self._guests:
-            return
+    def _send_answer(self, guest: Session) -> None:
+        """Send what a guest was answered, if its request is done."""
         node = self._node
-        for guest in [session for session in node.desk.outgoing if session in self._sessions]:
-            del node.desk.outgoing[guest]
-            if guest in self._unanswered and self._is_done(guest):
-                sender, request = self._unanswered.pop(guest)
-                size = sum(map(len, guest.out))
-                data = b"".join(guest.out) if size <= MOST_ANSWER_BYTES else _too_large(request)
-                guest.out.clear()
-                write_index = guest.written.get(request.group, 0)
-                answer = Answer(request.session, request.number, data, write_index=write_index, group=request.group)
-                node.peers.send_answer(sender, answer)
-                if node.shard.raft.leader is None:
-                    # Else what it watches would still be watched when this node leads again.
-                    self._close(sender, request.session)
+        if guest in self._unanswered and self._is_done(guest):
+            sender, request = self._unanswered.pop(guest)
+            size = sum(map(len, guest.out))
+            data = b"".join(guest.out) if size <= MOST_ANSWER_BYTES else _too_large(request)
+            guest.out.clear()
+            write_index = guest.written.get(request.group, 0)
+            answer = Answer(request.session, request.number, data, write_index=write_index, group=request.group)
+            node.peers.send_answer(sender, answer)
+            if node.shard.raft.leader is None:
+                # Else what it watches would still be watched when this node leads again.
+                self._close(sender, request.session)
 
     def check(self) -> None:
         """Assert the invariants."""

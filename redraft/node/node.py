@@ -211,8 +211,8 @@ class Node(Side):
             if self.spreads is not None:
                 self.spreads.answer_finished()
                 self.moving.step()
-            for side in self.visited:  # also where no link is left: what leaves next is for clients only
-                side.guests.collect_answers()
+            if self.desk.guests:  # also where no link is left: what leaves next is for clients only
+                self.desk.answer_guests()
         if not self.peers.has_links():
             return []
         return self.peers.take_frames(self.clocks.word if len(self.sides) == 1 else self._clock_word)

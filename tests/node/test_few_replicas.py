@@ -573,7 +573,7 @@ def test_a_guest_that_has_a_guest_elsewhere_outlives_the_loss_of_that_node(fleet
     key = next(key for key in KEYS if place(fleet, key) == 0)
     assert say(fleet, fleet[4].connect(), f"SET {key} 1") == [b"OK"]
     node = fleet[1].node
-    [guest] = node.guests._sessions
+    [guest] = node.desk.guests
     forwarding = node.sides[1].forwarding
     forwarding.forward(ForwardedRequest(guest, [[b"GET", b"k"]]))
     forwarding.step()

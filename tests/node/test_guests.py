@@ -9,6 +9,7 @@ from redraft.node.peers import Request, decode_frame
 from redraft.shard.entry import pack
 from support.fleet import Fleet, say
 from support.processes import ReplyError
+from support.shards import fleet_of_four
 
 SECOND = NodeId(2)
 
@@ -70,3 +71,22 @@ def test_a_node_lets_in_what_another_has_let_in() -> None:
     parser = fleet[1].node.guests._guest(SECOND, 1).parser
     assert parser.feed(b"*2\r\n$3\r\nGET\r\n$%d\r\n" % (600 << 20)) == []
     assert parser.error is None
+
+
+@pytest.mark.parametrize("waits_for", ["turns", "a pause"])
+def test_a_guest_of_a_further_shard_is_answered_though_that_shard_has_nothing_else_to_do(waits_for: str) -> None:
+    fleet = fleet_of_four()
+    leader, follower = fleet[2], fleet[3]
+    client = follower.connect()
+    if waits_for == "turns":
+        leader.clock.look_ns = 500_000
+    else:
+        leader.connect()("CLIENT PAUSE 100000")
+    side = leader.node.sides[3]
+    side.stir()
+    side.guests.on_request(follower.id, Request(client.id, 1, 0, 2, pack((b"GET", b"a")) * 40, group=side.shard.group))
+    for _ in range(15):
+        leader.tick()
+    leader.connect()("CLIENT UNPAUSE")
+    answers = [answer.data for _, data in leader.frames for answer in decode_frame(data).answers]
+    assert answers == [b"$-1\r\n" * 40]
