@@ -191,7 +191,7 @@ class Desk:
 
     def set_backlog_aside(self, session: Session) -> list[list[bytes]]:
         """Release a session so that the commands it waited with can be routed. Returns what it has sent behind them,
-        which the caller hands to `go_on_with` afterwards."""
+        which the caller puts back afterwards (`go_on_with`)."""
         self.release(session)
         self.outgoing[session] = None
         later = list(session.backlog)

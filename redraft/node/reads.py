@@ -233,7 +233,7 @@ class Reads:
     def execute_alone(self, reads: list[Reading], permission: Permission | None) -> None:
         """Execute what each session has sent as the router does it."""
         node = self._node
-        resumed: list[tuple[Session, list[list[bytes]]]] = []
+        resumed: list[Session] = []
         for session, commands, _ in reads:
             if session.closed:
                 continue
@@ -245,10 +245,11 @@ class Reads:
                     node.router.route(session, commands, None, permission)
             else:
                 node.router.route(session, commands, None, permission)
+            session.backlog.extend(later)  # at once: the next one's script may ask who is owed replies (`busy`)
             if waited:  # else whoever is looking at what it has sent goes on
-                resumed.append((session, later))
-        for session, later in resumed:
-            node.desk.go_on_with(session, later)
+                resumed.append(session)
+        for session in resumed:
+            node.desk.resume(session)
 
     def _find_due(self, session: Session, commands: list[list[bytes]]) -> bool:
         node = self._node

@@ -10,6 +10,7 @@ from redraft.node.reads import PATIENCE_TICKS
 from redraft.raft.messages import Heartbeat
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.processes import ReplyError
+from support.shards import know_each_other
 from support.world import Client
 
 FOLLOWER = 2
@@ -246,3 +247,27 @@ def test_an_error_is_answered_in_its_place(fleet: Fleet) -> None:
         ReplyError("ERR wrong number of arguments for 'get' command"),
         b"v",
     ]
+
+
+def test_a_client_is_not_told_busy_before_the_replies_to_what_it_has_sent_behind_its_reads() -> None:
+    """The script of another client waits for the same read index."""
+    fleet = Fleet(busy_reply_threshold=1)
+    fleet.elect()
+    know_each_other(fleet)
+    world = fleet[2]
+    client, other = world.connect(), world.connect()
+    may_read = []
+
+    def look() -> None:
+        client.feed(b"".join(client.session.out))  # as the server sends what is ready
+        client.session.out.clear()
+        may_read.append(world.node.busy.may_read(client.session))
+        world.clock.look_ns = 0
+
+    world.node.busy.look = look
+    world.clock.look_ns = 500_000
+    client.ask("GET a", "STRLEN a", "PING")
+    other.send(b'EVAL_RO "for i=1,1e6 do end" 0\r\n')
+    fleet.settle()
+    assert may_read == [False]
+    assert client.replies() == [None, 0, b"PONG"]
