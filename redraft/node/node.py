@@ -24,7 +24,6 @@ from random import Random
 from redraft.clock import Clock
 from redraft.commands.table import CommandTable
 from redraft.ids import FIRST_SHARD_GROUP, NodeId
-from redraft.node.clock_words import ClockWord, combine_words
 from redraft.node.replica import Persist
 from redraft.node.session import Session
 from redraft.node.side import Side
@@ -50,10 +49,6 @@ class Node(Side):
         """A client has connected."""
         self.statistics.connections_received += 1
         return self.desk.open(address, local_address, unix=unix)
-
-    def congested(self) -> bool:
-        """Whether clients should not be read: too much is proposed and not committed."""
-        return not self.loading and True in [side.shard.congested for side in self.visited]
 
     def begin_tick(self) -> None:
         """Look at the clock, and do what has come due."""
@@ -215,11 +210,7 @@ class Node(Side):
                 self.desk.answer_guests()
         if not self.peers.has_links():
             return []
-        return self.peers.take_frames(self.clocks.word if len(self.sides) == 1 else self._clock_word)
-
-    def _clock_word(self) -> ClockWord:
-        """What this node's clocks show, with the times of all shards' states."""
-        return combine_words([(side.shard.group, side.clocks.word()) for side in self.awake])
+        return self.peers.take_frames(self.clocks.word if len(self.sides) == 1 else self.clock_word)
 
     def on_link_opened(self, peer: NodeId) -> None:
         """The link to a node is open, so messages can be sent to it."""

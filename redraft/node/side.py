@@ -15,6 +15,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from redraft.ids import NodeId
+from redraft.node.clock_words import ClockWord, combine_words
 from redraft.node.parts import Parts
 from redraft.raft.messages import SnapshotMeta
 
@@ -118,6 +119,14 @@ class Side(Parts):
         """Whether the node's state lets commands take the short road. `plain` holds the answer for them."""
         node = self.whole
         return not (node.loading or node.observer.monitors or node.pause.in_force)
+
+    def congested(self) -> bool:
+        """Whether clients should not be read: too much is proposed and not committed."""
+        return not self.loading and True in [side.shard.congested for side in self.whole.visited]
+
+    def clock_word(self) -> ClockWord:
+        """What this node's clocks show, with the times of all shards' states."""
+        return combine_words([(side.shard.group, side.clocks.word()) for side in self.whole.awake])
 
     def on_mode_changed(self) -> None:
         """The node has loaded, or a pause or a monitor has come or gone. `Pause` and `Observer` call this."""
