@@ -144,7 +144,7 @@ class GroupLog:
             raise UnreadableError(f"entry {self.unreadable_from} cannot be read, since the log was damaged")
         return min(high, self.unreadable_from or high)
 
-    def added(self, entries: Sequence[Entry]) -> None:
+    def on_added(self, entries: Sequence[Entry]) -> None:
         """Entries were written: keep the newest in memory."""
         first = entries[0].index
         if first <= self._last:
@@ -178,7 +178,7 @@ class GroupLog:
         del self._large[bisect_left(self._large, first) :]
         self._last = Index(first - 1)
 
-    def dropped(self, first: Index) -> None:
+    def on_dropped(self, first: Index) -> None:
         """The entries from `first` on are gone. Unreadable ones before it were applied meanwhile, so Raft's log begins
         behind them."""
         if first <= self._last:
@@ -211,16 +211,16 @@ class GroupLog:
         del self._large[: bisect_right(self._large, before.index)]
         self._last = Index(max(self._last, before.index))
 
-    def restored(self, start: SnapshotMeta) -> None:
+    def on_restored(self, start: SnapshotMeta) -> None:
         """The log is empty and begins after `start` now."""
-        self.recovered(self.hard_state, start, start.index)
+        self.on_recovered(self.hard_state, start, start.index)
         self._tail, self._tail_bytes = [], 0
         self.unreadable_from = Index(0)
         self._runs.clear()
         self._large.clear()
         self._terms_read.clear()
 
-    def recovered(self, hard_state: HardState, start: SnapshotMeta, last: Index) -> None:
+    def on_recovered(self, hard_state: HardState, start: SnapshotMeta, last: Index) -> None:
         """What was found on disk."""
         self.hard_state, self.start, self._last = hard_state, start, last
         self._before_first = Position(start.term, start.index)

@@ -178,10 +178,10 @@ class LogStore:
         for group in sorted({*starts, *hard_states, *found}):
             start = starts.get(group, SnapshotMeta())
             last = found.get(group, start.index)
-            self.group(group).recovered(hard_states.get(group, HardState()), start, last)
+            self.group(group).on_recovered(hard_states.get(group, HardState()), start, last)
         if CONFIG_GROUP in found:
             config = self.group(CONFIG_GROUP)
-            config.added(self._read(CONFIG_GROUP, config.first_index(), Index(config.last_index() + 1), 1 << 62))
+            config.on_added(self._read(CONFIG_GROUP, config.first_index(), Index(config.last_index() + 1), 1 << 62))
 
     def _items(self, start: bytes) -> Iterator[tuple[bytes, bytes]]:
         iterator = self._db.iter()
@@ -279,7 +279,7 @@ class LogStore:
             if hard_state is not None:
                 own.hard_state = hard_state
             if entries:
-                own.added(entries)
+                own.on_added(entries)
 
     def _batch_of(self, updates: Sequence[GroupUpdate]) -> WriteBatch:
         batch = WriteBatch(raw_mode=True)
@@ -315,7 +315,7 @@ class LogStore:
 
         self._write(make_batch, "beginning the log anew")
         own.hard_state = hard_state
-        own.restored(start)
+        own.on_restored(start)
         self._maybe_replace_damaged()
 
     def drop_entries(self, group: GroupId, first: Index) -> None:
@@ -331,7 +331,7 @@ class LogStore:
 
         self._write(make_batch, "dropping entries of the log")
         own.hard_state = hard_state
-        own.dropped(first)
+        own.on_dropped(first)
         self._maybe_replace_damaged()
 
     def compact(self, group: GroupId, index: Index, conf: ConfState) -> None:

@@ -302,7 +302,7 @@ class SimShardStorage:
         group = self._group
         self._disk.before_drop(group)
         self._disk.apply(lambda logs: logs[group].drop_entries(first))
-        self._log.dropped()
+        self._log.on_dropped()
 
     def prepare(self, image: Image, meta: SnapshotMeta) -> None:
         """Read a snapshot that has arrived."""
@@ -325,7 +325,7 @@ class SimShardStorage:
             disk.apply(lambda logs: logs[group].restore(meta))
         disk.replace_damaged()  # where this write has found damage, a real start would refuse the old store
         disk.sync()
-        self._log.restored()
+        self._log.on_restored()
         self.replace(self.prepared)
         loaded = self._prepared_keyspace
         self.forget_prepared()
@@ -337,7 +337,7 @@ class SimShardStorage:
         disk.apply(lambda logs: logs[group].restore(SnapshotMeta(conf=OUTSIDE)))
         disk.replace_damaged()  # as above
         disk.sync()
-        self._log.restored()
+        self._log.on_restored()
         self.replace(Image(group=group))
         self.forget_prepared()
 

@@ -104,7 +104,7 @@ class SimGroupLog:
         if gap.last >= self.first_index():
             self._first_unreadable, self._last_unreadable = max(gap.first, self.first_index()), gap.last
 
-    def dropped(self) -> None:
+    def on_dropped(self) -> None:
         """The disk has dropped entries. Unreadable ones that it still has were applied meanwhile."""
         last = self.last_index()
         if 0 < self._first_unreadable <= last:
@@ -120,7 +120,7 @@ class SimGroupLog:
         """Whether the log is still to be cut behind a gap, or before it."""
         return self._before_first > self._kept.start.index or self._first_unreadable > 0
 
-    def restored(self) -> None:
+    def on_restored(self) -> None:
         """The log has begun anew."""
         self.damage(Index(0), Index(0))
         self._before_first = self._first_unreadable = self._last_unreadable = Index(0)
