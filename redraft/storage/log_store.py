@@ -322,16 +322,18 @@ class LogStore:
         """Let go of a group's entries from `first` on, also of committed ones: some of them are unreadable."""
         own = self.group(group)
         hard_state = structs.replace(own.hard_state, commit=min(own.hard_state.commit, Index(first - 1)))
+        end = max(first, own.last_index()) + 1
 
         def make_batch() -> WriteBatch:
             batch = WriteBatch(raw_mode=True)
             batch.put(state_key(b"H", group), encode_hard(hard_state))
-            batch.delete_range(entry_key(group, first), entry_key(group, max(first, own.last_index()) + 1))
+            batch.delete_range(entry_key(group, first), entry_key(group, end))
             return batch
 
-        self._write(make_batch, "dropping entries of the log")
+        # The write may find more damage, and that gap must not be taken for the one that is closed here.
         own.hard_state = hard_state
         own.on_dropped(first)
+        self._write(make_batch, "dropping entries of the log")
         self._maybe_replace_damaged()
 
     def compact(self, group: GroupId, index: Index, conf: ConfState) -> None:

@@ -308,3 +308,18 @@ def test_a_disk_that_damages_the_copy_too_stops_the_node(node: Any, monkeypatch:
     with pytest.raises(DamagedDataError, match="writing the log anew"):
         read_all(node)
     assert [path.name for path in node.path.glob("log*")] == ["log"]
+
+
+def test_a_copy_that_is_found_damaged_by_the_drop_of_entries_costs_the_earlier_ones_too(follower: Any) -> None:
+    store = follower.store
+    flip(follower.path / "log", LAST)
+    store._renew("a block had a wrong checksum when it was read")
+    store.write([GroupUpdate(FIRST_SHARD_GROUP, store.group(FIRST_SHARD_GROUP).hard_state, [])])
+    store.write_out()
+    flip(follower.path / "log.aside-1", MIDDLE)
+    store._db.compact_range(None, None)
+    for _ in range(5):
+        follower.tick()
+    store.check()
+    assert not follower.node.log_repair.is_under_way
+    assert follower.shard.raft.log_end() == Position(Term(1), Index(1))
