@@ -67,6 +67,8 @@ class Host(Protocol):
     @property
     def disk_watch(self) -> HasDisk: ...
 
+    def visit(self) -> None: ...
+
 
 class ImageWriter(RecordWriter, Protocol):
     """A flush's file in the making; implemented by the storage floor."""
@@ -333,6 +335,7 @@ class Flusher:
         self._node.jobs.add(finish, self._on_finished)
 
     def _on_finished(self) -> None:
+        self._node.visit()  # another flush may be wanted, and the shard may have begun to rest
         point = self._point
         assert point is not None
         damage, self._damage = self._damage, None

@@ -270,3 +270,19 @@ def test_a_node_whose_wall_clock_goes_wrong_gives_up_the_shards_that_rest(fleet:
     fleet.pass_time(6000)
     assert not any(side.shard.raft.leader for side in fleet[2].node.sides)
     assert resting(fleet) == {1: [1, 2, 3], 2: [1, 2, 3], 3: [1, 2, 3]}
+
+
+def test_a_flush_that_waits_for_another_begins_though_the_shard_rests_by_then(fleet: Fleet) -> None:
+    """The repair of a damaged log waits for such a flush, and the node acknowledges nothing meanwhile."""
+    world = fleet[2]
+    side = world.node.sides[1]
+    side.stir()
+    side.flusher.request()
+    fleet.settle()
+    side.flusher.cover_gap(side.shard.applied.index)
+    fleet.pass_time(ALL_REST)
+    assert side.rests
+    for _ in range(2):
+        world.run_jobs()
+        fleet.settle()
+    assert side.flusher.flushes == 2
