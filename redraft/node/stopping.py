@@ -38,11 +38,20 @@ class Owes(Protocol):
         """The node stops, and waits for them no more: say that the outcome is not known."""
 
 
+class Repairs(Protocol):
+    """Repairs a damaged log store; no write is answered meanwhile."""
+
+    is_under_way: bool
+
+
 class Side(Protocol):
     """What this module needs from a node's side of a shard."""
 
     leadership: Leadership
     shard: Shard
+
+    @property
+    def log_repair(self) -> Repairs: ...
 
     @property
     def replica(self) -> Owes: ...
@@ -71,7 +80,7 @@ class Stopping:
     def may_stop(self) -> bool:
         """Whether the node can stop now; to be asked at every tick once it shall."""
         if all(side.shard.raft.is_alone for side in self._sides):
-            return True
+            return not self._sides[0].log_repair.is_under_way  # its clients are answered when the repair has ended
         now_ns = self._clock.monotonic_ns()
         if not self._give_up_ns:
             self._give_up_ns = now_ns + PATIENCE_MS * 1_000_000

@@ -323,3 +323,13 @@ def test_a_copy_that_is_found_damaged_by_the_drop_of_entries_costs_the_earlier_o
     store.check()
     assert not follower.node.log_repair.is_under_way
     assert follower.shard.raft.log_end() == Position(Term(1), Index(1))
+
+
+def test_a_node_that_is_alone_answers_what_it_has_written_before_it_stops(node: Any) -> None:
+    flip(node.path / "log", MIDDLE)
+    node.store._renew("a block had a wrong checksum when it was read")
+    node.execute([b"INCR", b"count"])
+    replies = []
+    while not node.node.stopping.may_stop():
+        replies += node.tick()
+    assert replies == [1]
