@@ -22,7 +22,7 @@ from redraft.raft.messages import OUTSIDE, ConfState, SnapshotMeta
 from redraft.server.garbage import none_collected
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.storage import image as images
-from redraft.storage.directory import DataDirectory, NodeIdentity, sync_directory, sync_file
+from redraft.storage.directory import DataDirectory, NodeIdentity, make_directory, sync_directory, sync_file
 from redraft.storage.image import Image
 from redraft.storage.image_records import FORMAT, FORMAT_WITHOUT_SLOTS, ImageMeta
 from redraft.storage.log_store import LogStore
@@ -33,6 +33,8 @@ SNAPSHOT_MARKER = "INSTALL"
 """The file that says that the snapshot in `incoming` is to be the image."""
 CLEAR_MARKER = "CLEAR"
 """The file that says that the image and the log are to go, since other nodes hold the shard."""
+RESTORE_MARKER = "RESTORE"
+"""The file that says where the log begins anew, while only the copy of a damaged log store knows that."""
 NEW_IMAGE = "new-image"
 NEW_IMAGE_MARKER = "REPLACE"
 """The file that says that the image in `new-image` is to take the place of the damaged one."""
@@ -246,6 +248,8 @@ def open_shard(
     """A shard's storage, once an installation that was begun is finished. `opened` are the node's open images. Raises
     StorageError."""
     path = directory.image_path(group)
+    if not store.is_aside:
+        _complete_restore(path, store, group)
     complete_install(path, store, group)
     return DiskShardStorage(Image(path, min(MOST_OPEN, directory.identity.shards), opened), store, group)
 
@@ -255,8 +259,7 @@ def new_shard(
 ) -> DiskShardStorage:
     """The storage of a shard that was added to the cluster, whose log begins with some members. What a power cut leaves
     of this is made anew. Raises StorageError."""
-    store.restore(group, SnapshotMeta(conf=conf))
-    store.sync()
+    _restore_log(directory.image_path(group), store, group, SnapshotMeta(conf=conf))
     identity = directory.identity
     first_shards = identity.first_shards or identity.shards
     directory.become(structs.replace(identity, shards=identity.shards + 1, first_shards=first_shards))
@@ -326,6 +329,35 @@ def _mark(image: Path, name: str, meta: SnapshotMeta) -> None:
         sync_directory(image.parent)
 
 
+def _restore_log(image: Path, store: LogStore, group: GroupId, start: SnapshotMeta) -> None:
+    """Begin a shard's log anew, durably. Within the repair of the store a start would find the old log, so a marker
+    has it do this again; the node acknowledges nothing while that stands. Raises StorageError."""
+    store.restore(group, start)
+    store.sync()
+    if store.is_aside:
+        with translated(f"making {image.parent}"):
+            make_directory(image.parent)
+        _mark(image, RESTORE_MARKER, start)
+        store.after_replacement.append(partial(_remove_restore_marker, image))
+
+
+def _complete_restore(image: Path, store: LogStore, group: GroupId) -> None:
+    """Begin a shard's log anew, if a process has ended that had done so only in a copy. Raises StorageError."""
+    marker = image.with_name(RESTORE_MARKER)
+    if marker.exists():
+        with translated(f"reading {marker}"):
+            start = msgspec.msgpack.decode(marker.read_bytes(), type=SnapshotMeta)
+        _restore_log(image, store, group, start)
+        _remove_restore_marker(image)
+
+
+def _remove_restore_marker(image: Path) -> None:
+    marker = image.with_name(RESTORE_MARKER)
+    with translated(f"removing {marker}"):
+        marker.unlink(missing_ok=True)
+        sync_directory(image.parent)
+
+
 def complete_install(image: Path, store: LogStore, group: GroupId, *, is_whole: bool = False) -> None:
     """Do what is left of an installation of a snapshot, or of an image that was made anew, or of letting go of all, if
     any was begun; before the image is opened. What is to be the image is read first, unless it is known to be whole:
@@ -339,8 +371,7 @@ def complete_install(image: Path, store: LogStore, group: GroupId, *, is_whole: 
             if incoming.exists() and not is_whole:
                 _check_snapshot(incoming, meta)
             if name == SNAPSHOT_MARKER and store.group(group).start.index < meta.index:
-                store.restore(group, meta)
-                store.sync()
+                _restore_log(image, store, group, meta)
             old = image.parent / "old"
             if incoming.exists():
                 shutil.rmtree(old, ignore_errors=True)
@@ -354,8 +385,7 @@ def complete_install(image: Path, store: LogStore, group: GroupId, *, is_whole: 
     marker = image.with_name(CLEAR_MARKER)
     if marker.exists():
         with translated(f"removing the image {image}"):
-            store.restore(group, msgspec.msgpack.decode(marker.read_bytes(), type=SnapshotMeta))
-            store.sync()
+            _restore_log(image, store, group, msgspec.msgpack.decode(marker.read_bytes(), type=SnapshotMeta))
             for name in (image.name, "incoming", "aside", NEW_IMAGE):
                 shutil.rmtree(image.with_name(name), ignore_errors=True)
             marker.unlink()

@@ -105,6 +105,8 @@ class LogStore:
         self._copies = 0
         self._aside: Path | None = None
         """Where the database is while it is a copy that has a gap."""
+        self.after_replacement: list[Callable[[], None]] = []
+        """Called once when that copy has taken the place of the damaged store, before the node hears of it."""
         self._syncing: Lock = nullcontext()
         self._writing_out: Lock = nullcontext()
         """These two are held while another thread may use the database, which is not replaced meanwhile."""
@@ -399,6 +401,11 @@ class LogStore:
         `new_lock` is needed where other threads use the store, and none may do so yet."""
         self._repair, self._syncing, self._writing_out = repair, new_lock(), new_lock()
 
+    @property
+    def is_aside(self) -> bool:
+        """Whether writes go to a copy that no start would find."""
+        return self._aside is not None
+
     def _renew(self, reason: str) -> None:
         """Go on with a copy of the damaged store. Raises StorageError; then nothing is accepted any more."""
         assert self._repair is not None
@@ -448,6 +455,8 @@ class LogStore:
                 exchange(aside, self._path)
             self._open_copy(self._path, sequence)
             self._failed = None
+        while self.after_replacement:
+            self.after_replacement.pop()()
         assert self._repair is not None
         self._repair.on_replaced()
         self._delete_copies()

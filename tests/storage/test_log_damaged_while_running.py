@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import logging
 import shutil
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -14,15 +15,16 @@ from typing import Any
 import pytest
 
 from redraft.errors import DAMAGE_ADVICE, DamagedDataError
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, Index, NodeId, Term
+from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
 from redraft.node.composition import flush_at_stop
 from redraft.node.stopping import ShutdownRequest
-from redraft.raft.messages import Append, ConfState, Entry, EntryKind, Position, SnapshotMeta
-from redraft.server.shard_storage import DiskShardStorage
+from redraft.raft.messages import OUTSIDE, Append, ConfState, Entry, EntryKind, Position, SnapshotMeta
+from redraft.server.shard_storage import DiskShardStorage, new_shard, open_shard
 from redraft.storage import log_copy, log_store
 from redraft.storage.directory import DataDirectory
 from redraft.storage.log_reader import Hole, LogReader
 from redraft.storage.log_store import GroupUpdate, LogStore
+from redraft.storage.open_images import OpenImages
 
 VALUES = {b"key%02d" % number: Random(number).randbytes(5000) for number in range(12)}
 """Each fills a block of its own, and stands in it as it is."""
@@ -333,3 +335,24 @@ def test_a_node_that_is_alone_answers_what_it_has_written_before_it_stops(node: 
     while not node.node.stopping.may_stop():
         replies += node.tick()
     assert replies == [1]
+
+
+@pytest.mark.parametrize("is_cleared", [False, True])
+def test_a_log_that_begins_anew_within_a_repair_does_so_in_the_old_store_too(node: Any, *, is_cleared: bool) -> None:
+    group, conf = GroupId(FIRST_SHARD_GROUP + 1), ConfState(voters=(NodeId(1), NodeId(7)))
+    flip(node.path / "log", MIDDLE)
+    node.store._renew("a block had a wrong checksum when it was read")
+    storage = new_shard(node.directory, node.store, group, conf, OpenImages(threading.RLock()))
+    if is_cleared:
+        storage.clear()
+    storage.image.close()
+    cut = shutil.copytree(node.path, node.path.with_name("cut"), copy_function=_copy)
+    come_to_rest(node)
+    flip_back(cut / "log", MIDDLE)
+    with DataDirectory(cut) as directory:
+        store = LogStore(directory.log_path)
+        open_shard(directory, store, group).image.close()
+        store.close()
+    assert store.group(group).start.conf == (OUTSIDE if is_cleared else conf)
+    for path in (node.path, cut):
+        assert [each.name for each in (path / f"shard-{group}").iterdir()] == ["image"]
