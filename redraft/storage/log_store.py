@@ -50,7 +50,7 @@ from redraft.ids import CONFIG_GROUP, GroupId, Index
 from redraft.raft.errors import CompactedError
 from redraft.raft.log import Repair
 from redraft.raft.messages import ConfState, Entry, HardState, SnapshotMeta
-from redraft.storage.directory import exchange, make_directory
+from redraft.storage.directory import exchange, make_directory, sync_directory, sync_file
 from redraft.storage.group_log import GroupLog
 from redraft.storage.log_copy import copy_log
 from redraft.storage.log_records import (
@@ -422,6 +422,7 @@ class LogStore:
                 raise
             self._close_files(f"closing the damaged log {self._path}")
             self._synced = None
+            self._sync_damaged()
             self._open_copy(aside, copy.sequence)
             self._aside, self._failed = aside, None
         starts = self._repair.on_damaged(reason, copy.gaps)
@@ -432,6 +433,13 @@ class LogStore:
             if gap.last >= own.first_index():
                 own.unreadable_from = max(gap.first, own.first_index())
         self._maybe_replace_damaged()
+
+    def _sync_damaged(self) -> None:
+        """Make durable what the closed store has: a start finds it until it is replaced. Raises StorageError."""
+        with translated(f"syncing the damaged log {self._path}"):
+            for path in self._path.glob("*.log"):
+                sync_file(path)
+            sync_directory(self._path)
 
     def _open_copy(self, path: Path, sequence: int) -> None:
         """Open a copy that is synced up to `sequence`."""

@@ -4,6 +4,7 @@ that are lost, and other nodes bring the rest again."""
 from __future__ import annotations
 
 import logging
+import os
 import shutil
 import threading
 from collections.abc import Callable
@@ -356,3 +357,18 @@ def test_a_log_that_begins_anew_within_a_repair_does_so_in_the_old_store_too(nod
     assert store.group(group).start.conf == (OUTSIDE if is_cleared else conf)
     for path in (node.path, cut):
         assert [each.name for each in (path / f"shard-{group}").iterdir()] == ["image"]
+
+
+def test_the_old_store_is_durable_before_the_image_gets_ahead_of_it(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """By `appendfsync everysec` it has entries that are acknowledged and not synced; later syncs are the copy's."""
+    synced: set[Path] = set()
+    fsync = os.fsync
+
+    def watch(descriptor: int) -> None:
+        synced.add(Path(f"/proc/self/fd/{descriptor}").resolve())
+        fsync(descriptor)
+
+    monkeypatch.setattr(os, "fsync", watch)
+    flip(node.path / "log", MIDDLE)
+    read_all(node)
+    assert set() < {*(node.path / "log").resolve().glob("*.log")} <= synced
