@@ -22,7 +22,7 @@ from redraft.raft.messages import OUTSIDE, ConfState, SnapshotMeta
 from redraft.server.garbage import none_collected
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.storage import image as images
-from redraft.storage.directory import DataDirectory, NodeIdentity, make_directory, sync_directory, sync_file
+from redraft.storage.directory import DataDirectory, NodeIdentity, make_directory, sync_directory, write_file
 from redraft.storage.image import Image
 from redraft.storage.image_records import FORMAT, FORMAT_WITHOUT_SLOTS, ImageMeta
 from redraft.storage.log_store import LogStore
@@ -323,10 +323,7 @@ def _check_snapshot(path: Path, expected: SnapshotMeta, *, rests: bool = False) 
 def _mark(image: Path, name: str, meta: SnapshotMeta) -> None:
     """Say, durably, that something is to take the image's place. Raises StorageError."""
     with translated(f"replacing the image {image}"):
-        marker = image.with_name(name)
-        marker.write_bytes(msgspec.msgpack.encode(meta))
-        sync_file(marker)
-        sync_directory(image.parent)
+        write_file(image.with_name(name), msgspec.msgpack.encode(meta))
 
 
 def _restore_log(image: Path, store: LogStore, group: GroupId, start: SnapshotMeta) -> None:

@@ -122,7 +122,7 @@ class DataDirectory(LockedDirectory):
         try:
             if not all(_is_whole(self.path / name) for name in IDENTITY_FILES):
                 self._write(self.identity)
-            _write_file(self.path / "lives.json", data)
+            write_file(self.path / "lives.json", data)
         except OSError as error:
             raise _explained(self.path, error) from error
 
@@ -219,7 +219,7 @@ class DataDirectory(LockedDirectory):
         data = b"%b%b%d}\n" % (text, CHECKSUM, zlib.crc32(text))
         # The first counts. A power cut between the two leaves it as it was.
         for name in reversed(IDENTITY_FILES):
-            _write_file(self.path / name, data)
+            write_file(self.path / name, data)
         (self.path / JOINING_FILE).unlink(missing_ok=True)
 
 
@@ -276,11 +276,11 @@ def _is_whole(path: Path) -> bool:
 
 def _write_json(path: Path, content: object) -> None:
     """Replace a file, durably. Raises OSError."""
-    _write_file(path, msgspec.json.encode(content) + b"\n")
+    write_file(path, msgspec.json.encode(content) + b"\n")
 
 
-def _write_file(path: Path, data: bytes) -> None:
-    """Replace a file, durably. Raises OSError."""
+def write_file(path: Path, data: bytes) -> None:
+    """Replace a file, durably: a power cut leaves it whole, or as it was. Raises OSError."""
     temporary = path.with_suffix(".new")
     with temporary.open("wb") as file:
         file.write(data)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 from collections.abc import Callable
 from pathlib import Path
@@ -106,6 +107,26 @@ def test_a_power_cut_at_any_step(
     monkeypatch.undo()
     opened.close()
     assert found(path) == (WHOLE if step == "_mark" and before else GONE)
+
+
+def test_a_power_cut_while_the_marker_is_written(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The name of a new file may be durable before its bytes are."""
+
+    def cut(descriptor: int) -> None:
+        for file in (path / f"shard-{GROUP}").iterdir():
+            if os.path.samestat(file.stat(), os.fstat(descriptor)) and file.is_file():
+                file.write_bytes(b"")
+                raise PowerCut
+
+    opened = Opened(path)
+    opened.store.open_for_writing()
+    opened.storage.image.open_for_writing()
+    monkeypatch.setattr(os, "fsync", cut)
+    with pytest.raises(PowerCut):
+        opened.storage.clear()
+    monkeypatch.undo()
+    opened.close()
+    assert found(path) == WHOLE
 
 
 def test_it_can_be_given_the_shard_again(path: Path) -> None:
