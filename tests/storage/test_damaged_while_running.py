@@ -15,6 +15,7 @@ from redraft.ids import FIRST_SHARD_GROUP
 from redraft.node.flusher import Phase
 from redraft.server import shard_storage
 from redraft.server.shard_storage import complete_install
+from redraft.storage.directory import write_file
 from redraft.storage.image import Image
 from redraft.storage.log_store import LogStore
 
@@ -171,7 +172,12 @@ def test_a_power_cut_while_the_new_image_takes_its_place(
         left -= 1
         sync(path)
 
+    def mark(path: Path, data: bytes) -> None:
+        write_file(path, data)
+        cut(path.parent)
+
     monkeypatch.setattr(shard_storage, "sync_directory", cut)
+    monkeypatch.setattr(shard_storage, "write_file", mark)
     node.node.flusher.on_image_damaged(DamagedDataError("the data is damaged"))
     if steps < 3:
         with pytest.raises(PowerCut):
