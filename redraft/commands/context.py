@@ -147,10 +147,24 @@ class Context:
     def mutable(self, key: bytes, cls: type[V], *, told: bool = True) -> V | None:
         """The collection at `key`, to be changed in place by this command (its type is checked first); None when
         there is no key. Raises WRONGTYPE. Delete the key when the collection ends up empty."""
-        if self.collection(key, cls) is None:
+        value = self.db.get(key, self.now_ms)
+        if value is None:
             self.db.drop_if_due(key, self.now_ms)
             return None
+        if not isinstance(value, cls):
+            raise CommandError(errors.WRONG_TYPE)
         return self.db.mutable(key, self.now_ms, told=told)  # type: ignore[return-value]
+
+    def mutable_for_run(self, argvs: list[list[bytes]], cls: type[V]) -> V | None:
+        """The collection that each call of a run names first, and changes in place. None, and nothing is done, where
+        they name different keys, or the key holds no `cls`."""
+        key = argvs[0][1]
+        if argvs[-1][1] != key or [argv[1] for argv in argvs].count(key) < len(argvs):
+            return None
+        if not isinstance(self.db.get(key, self.now_ms), cls):
+            return None
+        self.db.changes += len(argvs) - 1
+        return self.mutable(key, cls)
 
     # Blocking.
 

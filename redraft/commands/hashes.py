@@ -38,9 +38,19 @@ def _made(context: Context, key: bytes) -> Hash:
 # Writing.
 
 
+def hset_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
+    """HSETs in a row, if each sets one field of the same hash, which is there."""
+    held = context.mutable_for_run(argvs, Hash) if max(map(len, argvs)) == 4 else None
+    if held is None:
+        return None
+    put, limits = held.set, context.keyspace.thresholds
+    return [1 if put(field, value, limits) else 0 for _, _, field, value in argvs]
+
+
 @_hash(
     "HSET", -4, "write denyoom fast", since="2.0.0", summary="Set fields of a hash", complexity=_PER_FIELD,
     access="RW update", syntax="key {field value}...", history="4.0.0 Takes several fields", events="h hset",
+    run=hset_run,
 )  # fmt: skip
 def hset(context: Context, argv: list[bytes]) -> Any:
     if len(argv) % 2:

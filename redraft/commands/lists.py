@@ -48,6 +48,18 @@ def _push(context: Context, key: bytes, elements: list[bytes], *, left: bool) ->
     return len(held)
 
 
+def _push_run(context: Context, argvs: list[list[bytes]], *, left: bool) -> list[Any] | None:
+    """Pushes in a row, if each puts one element into the same list, which is there."""
+    held = context.mutable_for_run(argvs, List) if max(map(len, argvs)) == 3 else None
+    if held is None:
+        return None
+    lengths = []
+    for argv in argvs:
+        held.push(argv[2:], left=left)
+        lengths.append(held.size)
+    return lengths
+
+
 def _push_if_there(context: Context, argv: list[bytes], *, left: bool) -> int:
     if context.collection(argv[1], List) is None:
         return 0
@@ -57,7 +69,7 @@ def _push_if_there(context: Context, argv: list[bytes], *, left: bool) -> int:
 @_of_one(
     "LPUSH", -3, "write denyoom fast", since="1.0.0", access="RW insert", complexity=_PER_ELEMENT,
     summary="Put elements at the head of a list", syntax="key element...", history="2.4.0 Takes several elements",
-    events="l lpush",
+    events="l lpush", run=partial(_push_run, left=True),
 )  # fmt: skip
 def lpush(context: Context, argv: list[bytes]) -> Any:
     return _push(context, argv[1], argv[2:], left=True)
@@ -66,7 +78,7 @@ def lpush(context: Context, argv: list[bytes]) -> Any:
 @_of_one(
     "RPUSH", -3, "write denyoom fast", since="1.0.0", access="RW insert", complexity=_PER_ELEMENT,
     summary="Put elements at the end of a list", syntax="key element...", history="2.4.0 Takes several elements",
-    events="l rpush",
+    events="l rpush", run=partial(_push_run, left=False),
 )  # fmt: skip
 def rpush(context: Context, argv: list[bytes]) -> Any:
     return _push(context, argv[1], argv[2:], left=False)

@@ -21,6 +21,7 @@ from redraft.resp.reply import OK
 from redraft.shard.batch import Batch, Transaction, TransactionStep
 from redraft.shard.entry import EntryHeader, LoggedRun
 from redraft.shard.executor import INTERNAL_ERROR, Executor
+from redraft.values import codec
 from redraft.values.thresholds import Thresholds
 
 HEADER = EntryHeader(1_700_000_000_000, 7)
@@ -397,6 +398,35 @@ def test_counters_in_a_row_do_what_each_would(values: list[str], commands: list[
         left = {key: database.peek(key) for key in database.keys_from(b"") if key != b"d"}
         dirty = {*database.dirty, *database.dirty_strings}
         found.append((replies, left, dict(database.deadlines), {*changed}, records, dirty, database.expired))
+        database.check()
+    assert found[0] == found[1]
+
+
+@pytest.mark.parametrize("flushing", [False, True])
+@pytest.mark.parametrize("keys", ["aaa", "aba", "ddd", "eee", "nnn", "sss"])
+@pytest.mark.parametrize(
+    "words", ["LPUSH {} x{}", "RPUSH {} x{}", "RPUSH {} y x{}", "HSET {} f{} v", "HSET {} f {}", "HSET {} f v odd{}"]
+)
+def test_pushes_and_hsets_in_a_row_do_what_each_would(words: str, keys: str, flushing: bool) -> None:
+    """With one key and with several; with a key that is due (d), has time left (e), is not there (n), or a string."""
+    found = []
+    for slow_ns in (0, 1 << 62):
+        bench = Bench()
+        bench.executor.slow_ns = slow_ns
+        bench.apply("SET s 1", *[f"HSET {key} f 0" if words.startswith("H") else f"LPUSH {key} 0" for key in "abde"])
+        database = bench.keyspace.databases[0]
+        database.set_deadline(b"d", HEADER.time_ms)
+        database.set_deadline(b"e", HEADER.time_ms + 1000)
+        changed: set[bytes] = set()
+        database.on_change = lambda _, key, told, changed=changed: changed.add(key)
+        records: dict[bytes, bytes] = {}
+        flush = Flush([database], Records(records), has_slots=False) if flushing else None
+        batch = bench.batch(*[words.format(key, number) for number, key in enumerate(keys)])
+        (replies,) = bench.executor.apply_batch(batch, HEADER)
+        while flush is not None and not flush.step(1 << 20):
+            pass
+        left = {key: codec.encode(database.peek(key), database.deadline(key)) for key in database.keys_from(b"")}  # type: ignore[arg-type]
+        found.append((list(map(str, replies)), left, changed, records, database.changes))
         database.check()
     assert found[0] == found[1]
 
