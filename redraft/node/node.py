@@ -147,9 +147,8 @@ class Node(Side):
 
     def has_rest(self) -> bool:
         """Whether work is left for the next tick: unfinished commands, published messages, or keys to move."""
-        if self.desk.woken or self.desk.soon:
-            return True
-        return len(self.turns) > 0 or len(self.slices) > 0 or self.moving.is_held_up
+        desk = self.desk
+        return bool(desk.woken or desk.soon or self.turns.resting or self.slices.unfinished) or self.moving.is_held_up
 
     def has_writes(self) -> bool:
         """Whether something waits to be proposed, and may be."""

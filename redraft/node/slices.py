@@ -52,10 +52,8 @@ class Slices:
     def __init__(self, clock: Clock, desk: Desk) -> None:
         self._clock = clock
         self._desk = desk
-        self._unfinished: deque[_Work] = deque()
-
-    def __len__(self) -> int:
-        return len(self._unfinished)
+        self.unfinished: deque[_Work] = deque()
+        """The commands that go on in the next tick, in order."""
 
     def answer(self, session: Session, steps: Steps, *, whole: bool) -> Any:
         """The reply to a session's command, or NO_REPLY if it takes longer than a slice and is not to be done as a
@@ -63,21 +61,21 @@ class Slices:
         reply = self._go_on(steps, whole=whole)
         if reply is NO_REPLY:
             work = _Work(session, steps)
-            self._unfinished.append(work)
-            self._desk.block(session, Blocked("work", on_cancel=lambda: self._unfinished.remove(work)))
+            self.unfinished.append(work)
+            self._desk.block(session, Blocked("work", on_cancel=lambda: self.unfinished.remove(work)))
         return reply
 
     def measure(self, session: Session, took_ns: int, on_end: Callable[[int], None]) -> None:
         """If a session's command is being worked on here, have `on_end` called with its total duration when it ends. It
         has taken `took_ns` so far."""
-        if self._unfinished and self._unfinished[-1].session is session:
-            self._unfinished[-1].took_ns, self._unfinished[-1].on_end = took_ns, on_end
+        if self.unfinished and self.unfinished[-1].session is session:
+            self.unfinished[-1].took_ns, self.unfinished[-1].on_end = took_ns, on_end
 
     def step(self) -> None:
         """Do a tick's slice, for one after the other."""
-        if not self._unfinished:
+        if not self.unfinished:
             return
-        work, began_ns = self._unfinished[0], self._clock.monotonic_ns()
+        work, began_ns = self.unfinished[0], self._clock.monotonic_ns()
         try:
             reply = self._go_on(work.steps)
         except CommandError as error:
@@ -88,9 +86,9 @@ class Slices:
             log.exception("a command that is answered over several ticks failed")
             reply = CommandError(INTERNAL_ERROR)
         work.took_ns += self._clock.monotonic_ns() - began_ns
-        self._unfinished.popleft()
+        self.unfinished.popleft()
         if reply is NO_REPLY:
-            self._unfinished.append(work)
+            self.unfinished.append(work)
             return
         if work.on_end is not None:
             work.on_end(work.took_ns)
@@ -109,4 +107,4 @@ class Slices:
 
     def check(self) -> None:
         """Assert the invariant."""
-        assert all(work.session.blocked is not None for work in self._unfinished)
+        assert all(work.session.blocked is not None for work in self.unfinished)

@@ -91,11 +91,8 @@ class Turns:
         self._parse = parse
         self._ends_ns = 0
         """When the present turn is over."""
-        self._resting: dict[Session, None] = {}
+        self.resting: dict[Session, None] = {}
         """The sessions that have had their turn and wait for the next, in order."""
-
-    def __len__(self) -> int:
-        return len(self._resting)
 
     def begin(self) -> None:
         """Begin a session's turn."""
@@ -130,7 +127,7 @@ class Turns:
 
     def rest(self, session: Session) -> None:
         """A session has had its turn: it goes on in the next tick."""
-        self._resting[session] = None
+        self.resting[session] = None
 
     def take_back(self, segment: Segment, take_out: Callable[[], list[list[bytes]]]) -> None:
         """A session has had its turn while the batch of a segment is tried. If it has nothing under way behind that
@@ -143,11 +140,11 @@ class Turns:
 
     def rests(self, session: Session) -> bool:
         """Whether a session waits for its next turn."""
-        return session in self._resting
+        return session in self.resting
 
     def forget(self, session: Session) -> None:
         """A session is gone."""
-        self._resting.pop(session, None)
+        self.resting.pop(session, None)
         session.unread.clear()
 
     def check_input(self, session: Session) -> None:
@@ -167,7 +164,7 @@ class Turns:
     def feed(self, session: Session, data: bytes) -> None:
         """Parse what a session has sent, and look at it, piece by piece, for a turn."""
         session.unread.append(memoryview(data))
-        if session not in self._resting:
+        if session not in self.resting:
             self.begin()
             self.go_on_reading(session)
 
@@ -191,11 +188,11 @@ class Turns:
 
     def go_on(self) -> None:
         """Give each resting session another turn while the tick has time; the others come first in the next tick."""
-        if not self._resting:
+        if not self.resting:
             return
         ends_ns = self._clock.monotonic_ns() + ROUND_NS
-        for session in list(self._resting):
-            del self._resting[session]
+        for session in list(self.resting):
+            del self.resting[session]
             self._desk.resume(session)
             if session.out or session.close_after_reply:
                 self._desk.outgoing[session] = None
@@ -209,5 +206,5 @@ class Turns:
             if (session.backlog or session.unread) and not session.close_after_reply:
                 waits = session.blocked is not None or session.segments
                 assert waits or self._desk.is_woken(session) or self.rests(session)
-        for session in self._resting:
+        for session in self.resting:
             assert session.backlog or session.unread

@@ -66,6 +66,9 @@ EXPECT_NS = 3_000_000
 commit_delay is the same bet.)"""
 NEXT_SECONDS = 0.001
 """How long to wait here for the next socket that is ready, before trio does. (The least that an epoll can wait.)"""
+EXCHANGE_SECONDS = 0.003
+"""Likewise while entries go to and from other nodes in close succession. A node of a busy cluster is idle for that
+long within each exchange, and all of them would wait for its way through trio."""
 LARGE_CHUNK_BYTES = 2048
 """After a read of this much the time is looked at: there may be thousands of commands in it."""
 INPUT_NS = 20_000_000
@@ -104,6 +107,10 @@ class Reactor:
         self._persisting = False
         self._has_started = False
         """Whether the last tick has given another task something to do that a client may wait for."""
+        self._persisted_ns = 0
+        """When entries were last made durable."""
+        self._exchanges_until_ns = 0
+        """Until when the next entries, or their acknowledgements, are expected."""
         self._input_ends_ns = 0
         """When the present tick reads no more from clients."""
         self.stopping = False
@@ -130,9 +137,10 @@ class Reactor:
         """Run ticks until `stopping`. Raises StorageError when the disk refuses."""
         try:
             while not self.stopping:
-                await self._wait()
+                is_exchanging = time.monotonic_ns() < self._exchanges_until_ns
+                await (trio.lowlevel.checkpoint() if is_exchanging else self._wait())
                 turn_ends_ns = time.monotonic_ns() + SCHEDULE_NS
-                events: list[tuple[int, int]] | None = self._epoll.poll(0, EVENTS_A_TICK)
+                events = self._next_events() if is_exchanging else self._epoll.poll(0, EVENTS_A_TICK)
                 while events is not None:
                     self.tick(events)
                     goes_on = not self.stopping and time.monotonic_ns() < turn_ends_ns
@@ -143,9 +151,14 @@ class Reactor:
 
     def _next_events(self) -> list[tuple[int, int]] | None:
         """What another tick should look at now, maybe nothing; None when it is other tasks' turn."""
-        if self._node.has_rest() or (self._node.wants_tick() and not self._persisting):
+        if self._has_work():
             return self._epoll.poll(0, EVENTS_A_TICK)
-        return self._epoll.poll(0 if self._has_started else NEXT_SECONDS, EVENTS_A_TICK) or None
+        seconds = EXCHANGE_SECONDS if time.monotonic_ns() < self._exchanges_until_ns else NEXT_SECONDS
+        return self._epoll.poll(0 if self._has_started else seconds, EVENTS_A_TICK) or None
+
+    def _has_work(self) -> bool:
+        """Whether the next tick should follow without any input."""
+        return self._node.has_rest() if self._persisting else self._node.wants_tick()
 
     async def _answer_all(self) -> None:
         """Apply and answer what came in before the end, and see that the answers leave."""
@@ -164,7 +177,7 @@ class Reactor:
 
     async def _wait(self) -> None:
         node = self._node
-        if node.has_rest() or (node.wants_tick() and not self._persisting):
+        if self._has_work():
             await trio.lowlevel.checkpoint()
             return
         deadline_ns = node.raft_clock.next_ns
@@ -353,6 +366,9 @@ class Reactor:
                 self._persisting = True
                 return
             node.on_persisted(persists)
+            before_ns, self._persisted_ns = self._persisted_ns, time.monotonic_ns()
+            if self._persisted_ns - before_ns < SCHEDULE_NS and node.peers.has_links():
+                self._exchanges_until_ns = self._persisted_ns + int(EXCHANGE_SECONDS * 1e9)
             if not node.serves:
                 # The leader waits for the acknowledgement.
                 self.links.send_frames()

@@ -121,6 +121,7 @@ class Batch:
         "joined_calls",
         "joined_end",
         "joined_start",
+        "joins",
         "logged",
         "logged_bytes",
         "owners",
@@ -145,6 +146,8 @@ class Batch:
         self.joined_calls = self.joined_start = self.joined_end = 0
         """How the last calls were joined that are logged as one, how many they are, and their fragments: more can join
         them as long as they are last."""
+        self.joins: Command | None = None
+        """The command of those calls, while nothing else was added behind them."""
         self.index: Index | None = None
         self.term: Term | None = None
         self.applied = False
@@ -170,22 +173,30 @@ class Batch:
     def add_writes(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, packed: bytes) -> None:
         """Put a run of writes last; `packed` is all of them as `entry.pack` would pack them."""
         count = len(argvs)
-        self._add(owner, command, argvs, database)
-        if database != self.database:
-            self._select(database)
         self.writes += count
         self.logged_bytes += len(packed)
-        joined, fragments = command.joined, self.fragments
-        if joined is None or (arguments := joined.maybe_arguments(argvs, packed)) is None:
-            fragments.append(packed)
-            self.logged += count
-            return
-        if joined is self.joined and self.joined_end == len(fragments):
+        joined = command.joined
+        arguments = None if joined is None else joined.maybe_arguments(argvs, packed)
+        if arguments is not None and command is self.joins and database == self.database:
+            _, all_argvs, _, takers = self.items[-1]  # many clients send the same: this is what most of them cost
+            all_argvs += argvs
+            takers.append((owner, count))
             self.joined_calls += count
         else:
-            self._begin_joined(joined, count)
-        fragments.append(arguments)
-        self.joined_end = len(fragments)
+            self._add(owner, command, argvs, database)
+            if database != self.database:
+                self._select(database)
+            if joined is None or arguments is None:
+                self.fragments.append(packed)
+                self.logged += count
+                return
+            if joined is self.joined and self.joined_end == len(self.fragments):
+                self.joined_calls += count
+            else:
+                self._begin_joined(joined, count)
+            self.joins = command
+        self.fragments.append(arguments)
+        self.joined_end = len(self.fragments)
 
     def add_unlogged(self, owner: Any, command: Command | Transaction, argv: list[bytes], database: int) -> None:
         """Put a read, or a transaction without writes, last: it is executed in its turn and not logged."""
@@ -194,6 +205,7 @@ class Batch:
             self._note_end(command, len(self.fragments), self.logged)
 
     def _add(self, owner: Any, command: Command | Transaction, argvs: list[list[bytes]], database: int) -> None:
+        self.joins = None
         if self.items:
             last = self.items[-1]
             if last.command is command and last.database == database:
