@@ -392,7 +392,7 @@ class Invariants:
         committed = facts.committed
         log = raft._log
         low = max(since + 1, log.first_index)
-        entries = self._let_go_unseen(facts, raft) if self.acknowledged_is_durable else []
+        entries = self._let_go_unseen(group, raft) if self.acknowledged_is_durable else []
         if low <= min(raft.commit_index, log.stable):
             # The disk is read past the store, whose damage the node is to find by itself.
             entries += machine.disk.logs[group].entries(Index(low), Index(log.stable + 1), 1 << 60)
@@ -421,17 +421,25 @@ class Invariants:
                 facts.conf_of_commit = known[-1] if known else raft.conf
                 self._require_majority(group, entry)
 
-    @staticmethod
-    def _let_go_unseen(facts: GroupFacts, raft: RaftNode) -> list[Entry]:
+    def _let_go_unseen(self, group: GroupId, raft: RaftNode) -> list[Entry]:
         """The entries that a node has committed and let go of in one event, since it has found its log damaged."""
+        facts = self.groups[group]
         found: list[Entry] = []
         last = Index(raft.first_index - 1)
         if last > len(facts.committed):
             term = raft._log.term(last)
             for index in range(last, len(facts.committed), -1):
-                entry, term = facts.entries[Index(index), term]
+                entry, term = facts.entries.get((Index(index), term)) or self._on_a_disk(group, Index(index), term)
                 found.insert(0, entry)
         return found
+
+    def _on_a_disk(self, group: GroupId, index: Index, term: Term) -> tuple[Entry, Term]:
+        """An entry that became durable in the event in which it was written, and the term of the one before it."""
+        for machine in self._cluster.machines.values():
+            log = machine.disk.logs.get(group)
+            if log is not None and log.first_index() <= index <= log.last_index() and log.term(index) == term:
+                return log.entries(index, Index(index + 1), 1)[0], log.term(Index(index - 1))
+        raise InvariantError(f"group {group}: entry {index} of term {term} is committed, and on no disk")
 
     def _require_majority(self, group: GroupId, entry: Entry) -> None:
         facts = self.groups[group]
