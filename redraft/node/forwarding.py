@@ -220,10 +220,12 @@ class Forwarding:
                 self._abort(request)
             elif (permission := node.leadership.permission()) is not None:
                 self._execute_here(request, permission)
-            elif request.waits_here and self._is_reached(leader):
+            elif request.refused_by == asked or not self._is_reached(leader):
+                continue
+            elif request.waits_here:
                 self._end(request)
                 node.reads.take(request.session, request.commands)
-            elif request.refused_by != asked and self._is_reached(leader) and self._may_pass_on(request):
+            elif self._may_pass_on(request):
                 self._send(request, *asked)
 
     def _relies_on_what_is_lost(self, request: ForwardedRequest, leader: NodeId) -> bool:

@@ -28,10 +28,10 @@ from typing import TYPE_CHECKING, Any, Protocol
 from redraft.commands import errors
 from redraft.commands.command import Command
 from redraft.errors import CommandError
-from redraft.ids import NO_NODE, Index, NodeId
+from redraft.ids import Index, NodeId, Term
 from redraft.node.crowd import Crowd, Reading
 from redraft.node.desk import Desk
-from redraft.node.forwarded import ForwardedRequest, Forwards
+from redraft.node.forwarded import NOBODY, ForwardedRequest, Forwards
 from redraft.node.peers import ReadIndex
 from redraft.node.permission import ALWAYS, Permission, Right
 from redraft.node.session import NO_REPLY, Blocked, Session
@@ -96,15 +96,15 @@ class Host(Protocol):
 class Round:
     """Reads that wait for one index."""
 
-    __slots__ = ("as_of", "index", "leader", "number", "reads", "ticks", "time_ms")
+    __slots__ = ("as_of", "asked", "index", "number", "reads", "ticks", "time_ms")
 
     def __init__(self, number: int, reads: list[Reading], as_of: int) -> None:
         self.number = number
         self.reads = reads
         self.as_of = as_of
         """The moment at which the index was asked for."""
-        self.leader = NO_NODE
-        """The node that was asked."""
+        self.asked = NOBODY
+        """The node that was asked, with the term and the shard's epoch of that time."""
         self.index: Index | None = None
         """The entry that must be applied first; None until the leader has answered."""
         self.time_ms: int | None = None
@@ -165,10 +165,11 @@ class Reads:
         if not self._node.peers.linked(self._node.shard.raft.leader_id):
             self._pass_on(gathered)
             return
-        asked = self._new_round(gathered)
-        asked.leader, group = self._node.shard.raft.leader_id, self._node.shard.group
-        self._open_question = asked.number
-        self._node.peers.ask_read_index(asked.leader, group, asked.number, self._node.slot_map.epoch_of(group))
+        found, raft, group = self._new_round(gathered), self._node.shard.raft, self._node.shard.group
+        epoch = self._node.slot_map.epoch_of(group)
+        found.asked = (raft.leader_id, raft.term, epoch)
+        self._open_question = found.number
+        self._node.peers.ask_read_index(raft.leader_id, group, found.number, epoch)
 
     def _new_round(self, reads: list[Reading]) -> Round:
         found = self._rounds[self._next_number] = Round(self._next_number, reads, next(self._node.desk.moments))
@@ -184,7 +185,7 @@ class Reads:
             return
         if answer.refused:
             del self._rounds[answer.number]
-            self._pass_on(found.reads)
+            self._pass_on(found.reads, found.asked)
             return
         found.index, found.time_ms = answer.index, answer.time_ms
         self.step()
@@ -224,7 +225,7 @@ class Reads:
             for reading in reads:
                 session, commands, _ = reading
                 if not session.closed and self._find_due(session, commands):
-                    self._forward(session, commands, waits_here=False)
+                    self._forward(session, commands, NOBODY, waits_here=False)
                 else:
                     present.append(reading)
             reads = present
@@ -269,19 +270,23 @@ class Reads:
                 session.backlog.extendleft(reversed(commands))
                 self._node.desk.unblock(session, NO_REPLY)
 
-    def _pass_on(self, reads: list[Reading]) -> None:
+    def _pass_on(self, reads: list[Reading], refused_by: tuple[NodeId, Term, int] = NOBODY) -> None:
         for session, commands, _ in reads:
             if session.closed:
                 continue
             if self._node.table.lookup_forwarded(commands[0]).needs_leader:
-                self._forward(session, commands, waits_here=True)
+                self._forward(session, commands, refused_by, waits_here=True)
             else:  # it tells of this node
                 self.execute_alone([(session, commands, None)], _STALE)
 
-    def _forward(self, session: Session, commands: list[list[bytes]], *, waits_here: bool) -> None:
+    def _forward(
+        self, session: Session, commands: list[list[bytes]], refused_by: tuple[NodeId, Term, int], *, waits_here: bool
+    ) -> None:
         request = ForwardedRequest(session, commands)
         request.may_wait = self._may_wait(commands)
         request.waits_here = request.may_wait and waits_here and self._node.shard.is_held
+        if request.waits_here:  # it needs a read index again; the same node may well execute any other
+            request.refused_by = refused_by
         self._node.forwarding.forward(request)
 
     def tick(self) -> None:
@@ -300,7 +305,7 @@ class Reads:
     def on_lost(self, peer: NodeId) -> None:
         """A node has lost leadership, or its link is lost. It will not answer, and its own questions are dropped, since
         it may reuse their numbers after a restart."""
-        for found in [each for each in self._rounds.values() if each.leader == peer and each.index is None]:
+        for found in [each for each in self._rounds.values() if each.asked[0] == peer and each.index is None]:
             self._drop(found)
         self._asking = {context: asked for context, asked in self._asking.items() if asked[0] != peer}
 

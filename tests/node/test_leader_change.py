@@ -7,7 +7,7 @@ import pytest
 from redraft.levels import OLD_PLACES
 from redraft.node.peers import Request, decode_frame
 from redraft.shard.entry import pack
-from support.fleet import Fleet, say
+from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.processes import ReplyError
 
 CHANGED = ReplyError("UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)")
@@ -391,6 +391,19 @@ def test_a_stream_reader_of_another_node_waits_there_whoever_leads(fleet: Fleet)
     assert clients[1].replies() == [None, b"PONG"]
     assert say(fleet, clients[0], f"CLIENT UNBLOCK {clients[2].id}") == [1]
     assert clients[2].replies() == [None]
+
+
+def test_a_stream_reader_does_not_ask_a_deposed_leader_again_and_again(fleet: Fleet) -> None:
+    """The third node does not hear of the change. If it asked at each refusal, the nodes would never come to rest."""
+    client = fleet[3].connect()
+    with deaf(fleet[3].node.shard.raft):
+        hand_over(fleet, 2)
+        assert say(fleet, client, "XREAD BLOCK 0 STREAMS s 0") == []
+        fleet.pass_time(2 * RAFT_TICK_MS)
+        assert fleet[3].node.shard.raft.leader_id == 1
+    say(fleet, fleet[2].connect(), "XADD s 1-1 a 1")
+    fleet.pass_time(2 * RAFT_TICK_MS)
+    assert client.replies() == [[[b"s", [[b"1-1", [b"a", b"1"]]]]]]
 
 
 def test_a_stream_reader_of_a_node_that_gets_a_snapshot_misses_nothing(fleet: Fleet) -> None:
