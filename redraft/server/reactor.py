@@ -137,7 +137,7 @@ class Reactor:
         """Run ticks until `stopping`. Raises StorageError when the disk refuses."""
         try:
             while not self.stopping:
-                is_exchanging = time.monotonic_ns() < self._exchanges_until_ns
+                is_exchanging = not self._has_started and time.monotonic_ns() < self._exchanges_until_ns
                 await (trio.lowlevel.checkpoint() if is_exchanging else self._wait())
                 turn_ends_ns = time.monotonic_ns() + SCHEDULE_NS
                 events = self._next_events() if is_exchanging else self._epoll.poll(0, EVENTS_A_TICK)

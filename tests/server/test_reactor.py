@@ -7,9 +7,11 @@ import gc
 import select
 import socket
 from collections.abc import Callable, Iterator
+from types import SimpleNamespace
 
 import pytest
 import trio
+import trio.testing
 
 from redraft.ids import NodeId
 from redraft.node.frames import Frames
@@ -19,8 +21,9 @@ from redraft.node.stopping import ShutdownRequest
 from redraft.server.connection import Connection
 from redraft.server.link_sockets import COPIED_BYTES, STUCK_SECONDS, OutgoingLink
 from redraft.server.listeners import bind_listeners
-from redraft.server.reactor import MOST_BACKLOG, Reactor
+from redraft.server.reactor import EXCHANGE_SECONDS, MOST_BACKLOG, SCHEDULE_NS, Reactor
 from redraft.settings import Settings
+from redraft.shard.batch import Batch
 from support.world import World
 
 REPLY_SECONDS = 120
@@ -481,6 +484,62 @@ def test_what_does_not_wait_for_an_fsync_is_said_while_one_is_under_way(house: H
     house.reactor._persisting = True
     house.reactor.tick([])
     assert said == ["spoken"]
+
+
+class Exchange:
+    """Runs a reactor in virtual time, which passes while it polls. No socket is ever ready."""
+
+    def __init__(self, house: House, monkeypatch: pytest.MonkeyPatch) -> None:
+        self._house = house
+        self._now_ns = 10 * SCHEDULE_NS
+        self.polls: list[float] = []
+        """How long each poll was allowed to wait, in seconds."""
+        monkeypatch.setattr("redraft.server.reactor.time", SimpleNamespace(monotonic_ns=lambda: self._now_ns))
+
+    def write(self, after_ns: int) -> None:
+        """Have an entry made durable, some time after the last."""
+        self._now_ns += after_ns
+        self._house.world.node.shard.raft.propose(Batch().encode(0, 0))
+        self._house.world.node.stir()
+        self._house.reactor.tick([])
+
+    def poll(self, seconds: float, most: int) -> list[tuple[int, int]]:
+        self.polls.append(seconds)
+        self._now_ns += int(seconds * 1e9) + 100_000
+        return []
+
+    async def run_until_idle(self) -> None:
+        """Run the reactor until it leaves the waiting to trio."""
+        reactor, epoll = self._house.reactor, self._house.reactor._epoll
+        reactor._epoll = SimpleNamespace(poll=self.poll, fileno=epoll.fileno, close=epoll.close)  # type: ignore[assignment]
+        reactor._has_work = lambda: False  # type: ignore[method-assign]
+        self._house.world.node.raft_clock.next_ns += REPLY_SECONDS * 10**9
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(reactor.run)
+            await trio.testing.wait_all_tasks_blocked()
+            nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(
+    ("has_links", "gap_ns", "has_job", "polls"),
+    [
+        (True, 0, False, [EXCHANGE_SECONDS]),
+        (False, 0, False, []),
+        (True, SCHEDULE_NS, False, []),
+        (True, 0, True, []),
+    ],
+)
+async def test_only_a_node_that_exchanges_entries_and_has_begun_no_job_waits_for_the_next_on_its_own_epoll(
+    house: House, monkeypatch: pytest.MonkeyPatch, *, has_links: bool, gap_ns: int, has_job: bool, polls: list[float]
+) -> None:
+    exchange, node = Exchange(house, monkeypatch), house.world.node
+    monkeypatch.setattr(type(node.peers), "has_links", lambda _: has_links)
+    exchange.write(0)
+    if has_job:
+        node.jobs.add(lambda: None, lambda: None)
+    exchange.write(gap_ns)
+    await exchange.run_until_idle()
+    assert exchange.polls == polls
 
 
 def test_a_link_is_cut_when_it_holds_much_and_nothing_leaves_for_long(monkeypatch: pytest.MonkeyPatch) -> None:
