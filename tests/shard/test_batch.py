@@ -201,6 +201,30 @@ def test_sets_in_a_row_are_logged_as_one_mset_whoever_sent_them() -> None:
 
 
 @pytest.mark.parametrize(
+    "between",
+    [
+        lambda batch: batch.add_unlogged("y", GET, [b"GET", b"a"], 0),
+        lambda batch: batch.add_write("y", SET, B, 0),
+        lambda batch: batch.add_transaction("y", steps(), [b"EXEC"], 0),
+        lambda batch: added(batch, [*B, b"NX"]),
+        lambda batch: added(batch, B, database=3),
+    ],
+)
+def test_a_set_is_executed_and_logged_behind_whatever_has_come_since_the_last(between: Any) -> None:
+    one_by_one, joined = Batch(), Batch()
+    for argv in (A, B):
+        one_by_one.add_write("x", SET, argv, 0)
+        added(joined, argv)
+    between(one_by_one)
+    between(joined)
+    for argv in (B, A):
+        one_by_one.add_write("x", SET, argv, 0)
+        added(joined, argv)
+    assert executed(joined) == executed(one_by_one)
+    assert sets_apart(logged(joined)) == logged(one_by_one)
+
+
+@pytest.mark.parametrize(
     "argvs",
     [
         [[b"SET", b"a", b"1", b"EX", b"10"]],
