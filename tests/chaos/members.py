@@ -89,6 +89,18 @@ class Members:
         number, table = self._nodes.id_of(node), self.table()
         return number is not None and table is not None and table.get(number) in ("voter", "leader")
 
+    def _is_member(self, node: int) -> bool:
+        """Whether a leader names a node. While the lead changes hands nobody tells, and that is no answer."""
+        told: list[dict[int, str]] = []
+
+        def is_told() -> bool:
+            if (table := self.table()) is not None:
+                told.append(table)
+            return bool(told)
+
+        self._wait("no leader names the members", is_told)
+        return self._nodes.id_of(node) in told[0]
+
     def _wait(self, what: str, is_so: Callable[[], bool]) -> None:
         deadline = time.monotonic() + SETTLE_SECONDS
         while not is_so():
@@ -104,7 +116,7 @@ class Members:
         self._wait("a new node is not taken in", lambda: None not in map(self._nodes.id_of, self._nodes.ids))
         self._wait("changes do not come to an end", self._rests)
         for node in list(self._nodes.ids):
-            if not self._votes(node):
+            if not self._is_member(node):
                 self._see_off(node)
         while len(self._nodes.ids) > self._size:
             node = self._random.choice(self._nodes.ids)
