@@ -174,6 +174,9 @@ class Faults:
         self._nodes.start_all()
         for node in self._nodes.ids:
             self._nodes.wait_until_it_follows(node)
+        if any(map(self._nodes.was_removed, self._nodes.ids)):  # a request was still on its way at the last look
+            self.members.changed = True
+            self.members.reconcile()
         self._nodes.shards.wait_until_whole()
         began = time.monotonic()
         self._nodes.look_for_surprises()

@@ -142,11 +142,11 @@ class Nodes:
     def look_for_surprises(self) -> None:
         """Whether a node has ended by itself though nothing was done to it."""
         for node, process in self._processes.items():
-            if process.poll() is not None and node not in self._may_end and not self._was_removed(node):
+            if process.poll() is not None and node not in self._may_end and not self.was_removed(node):
                 self.surprises.append(f"node {node} has ended with status {process.returncode}: {self.last_line(node)}")
                 self._may_end.add(node)
 
-    def _was_removed(self, node: int) -> bool:
+    def was_removed(self, node: int) -> bool:
         """Whether a removal that nobody was sure of is what has ended a node."""
         return node in self.doubtful and "removed from the cluster" in self.log(node).read_text("utf-8", "replace")
 
@@ -305,8 +305,8 @@ class Nodes:
         return bool(shards) and all(shard["leader-id"] and shard["applied-index"] != 0 for shard in shards)
 
     def wait_until_it_follows(self, node: int, seconds: float = START_SECONDS) -> None:
-        """Until a node that was started follows. Raises TimeoutError."""
-        wait_until(lambda: self.follows(node), f"node {node} knows no leader", seconds)
+        """Until a node that was started follows, or turns out to be removed. Raises TimeoutError."""
+        wait_until(lambda: self.follows(node) or self.was_removed(node), f"node {node} knows no leader", seconds)
 
     def wait_until_all_is_known(self, node: int, seconds: float = START_SECONDS) -> None:
         """Until a new cluster takes every command: a moment after it has a leader. Raises TimeoutError."""
