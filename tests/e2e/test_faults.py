@@ -263,13 +263,13 @@ def value(number: int) -> bytes:
     return random.Random(number).randbytes(60_000)
 
 
-def write_until_refused(client: redis.Redis) -> int:
-    """Write values until the server refuses more, or is gone; how many it acknowledged."""
+def write_until_refused(client: redis.Redis) -> tuple[int, redis.RedisError]:
+    """Write values until the server refuses more, or is gone; how many it acknowledged, and the error."""
     for number in range(4000):
         try:
             client.set(f"key:{number}", value(number))
-        except redis.RedisError:
-            return number
+        except redis.RedisError as error:
+            return number, error
     raise AssertionError("the disk is never full")
 
 
@@ -280,7 +280,7 @@ def test_a_disk_that_fills_up_ends_the_server_and_every_acknowledged_write_is_ke
     disk = mount(24)
     options = ("--disk-reserve", "0", "--flush-log-bytes", "4mb" if flush else "1gb")
     server = start(*options, directory=disk / "data")
-    acknowledged = write_until_refused(server.client(retry=Retry(NoBackoff(), 0)))
+    acknowledged, _ = write_until_refused(server.client(retry=Retry(NoBackoff(), 0)))
     assert acknowledged > 50
     assert re.search(r"full|No space left", ended_with_a_message(server))
     remount(disk, "size=256m")
@@ -294,9 +294,8 @@ def test_a_disk_that_is_nearly_full_takes_no_more_writes_that_need_room(
 ) -> None:
     disk = mount(128)
     client = start(directory=disk / "data").client()
-    acknowledged = write_until_refused(client)
-    with pytest.raises(redis.ResponseError, match="MISCONF the disks of this shard's nodes are nearly full"):
-        client.set("more", value(0))
+    acknowledged, error = write_until_refused(client)  # the next write may find room again, after a flush
+    assert str(error).startswith("MISCONF the disks of this shard's nodes are nearly full")
     assert all(client.get(f"key:{number}") == value(number) for number in range(acknowledged))
     assert client.delete("key:0") == 1
     remount(disk, "size=512m")
