@@ -22,11 +22,8 @@ NOT_OFFERED: dict[str, str] = {
     "replicaof": CLUSTER,
     "slaveof": CLUSTER,
 }
-
-
-def maybe_reason(name: str) -> str | None:
-    """Why a command of that full name (`eval`, `script|load`) is not here, for the end of a sentence."""
-    if (reason := NOT_YET.get(name)) is not None:
-        return f"not offered yet: {reason}"
-    reason = NOT_OFFERED.get(name)
-    return None if reason is None else f"not offered: {reason}"
+REASONS = {
+    **{name.encode(): f"not offered yet: {reason}" for name, reason in NOT_YET.items()},
+    **{name.encode(): f"not offered: {reason}" for name, reason in NOT_OFFERED.items()},
+}
+"""Why a command is not here, for the end of a sentence, by its full lower-case name (`failover`, `acl|load`)."""

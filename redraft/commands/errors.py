@@ -102,23 +102,22 @@ def unknown_command(argv: list[bytes]) -> CommandError:
 def unknown_command_text(argv: list[bytes]) -> str:
     """The text of `unknown_command`. It shows the beginning of the arguments (server.c, processCommand), or says why
     one of Redis's commands is missing."""
-    if (reason := absent.maybe_reason(argv[0].lower().decode("latin-1"))) is not None:
-        return f"ERR unknown command '{printable(argv[0], 128)}': {reason}"
+    name = printable(argv[0], 128)
+    if (reason := absent.REASONS.get(argv[0].lower())) is not None:
+        return f"ERR unknown command '{name}': {reason}"
     shown = ""
     for arg in argv[1:]:
+        shown += f"'{printable(arg, 128 - len(shown))}' "
         if len(shown) >= 128:
             break
-        shown += f"'{printable(arg, 128 - len(shown))}' "
-    return f"ERR unknown command '{printable(argv[0], 128)}', with args beginning with: {shown}"
+    return f"ERR unknown command '{name}', with args beginning with: {shown}"
 
 
-def unknown_subcommand(argv: list[bytes]) -> CommandError:
-    """A sub-command that its container does not have."""
-    container = argv[0].decode("latin-1").upper()
-    name = b"|".join(argv[:2]).lower().decode("latin-1")
-    if (reason := absent.maybe_reason(name)) is not None:
-        return CommandError(f"ERR unknown subcommand '{printable(argv[1], 128)}': {reason}")
-    return CommandError(f"ERR unknown subcommand '{printable(argv[1], 128)}'. Try {container} HELP.")
+def unknown_subcommand_text(container: str, argv: list[bytes]) -> str:
+    """The error for a sub-command that its container, given by its lower-case name, does not have."""
+    if (reason := absent.REASONS.get(b"|".join(argv[:2]).lower())) is not None:
+        return f"ERR unknown subcommand '{printable(argv[1], 128)}': {reason}"
+    return f"ERR unknown subcommand '{printable(argv[1], 128)}'. Try {container.upper()} HELP."
 
 
 def wrong_subcommand(argv: list[bytes]) -> CommandError:

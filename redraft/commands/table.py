@@ -34,6 +34,8 @@ class CommandTable:
         """The feature level up to which commands may be called."""
         self.by_name: dict[bytes, Command] = {}
         """Lower and upper case names."""
+        self.names: set[bytes] = set()
+        """The lower-case names of commands of all levels, as they were declared and as they were renamed."""
         self._calls: dict[tuple[bytes, int], Command] = {}
         """What calls were found to be, by the name as it was sent and the number of arguments: the hot path looks here
         first."""
@@ -55,6 +57,7 @@ class CommandTable:
         if command.name in self._commands:
             raise ValueError(f"{command.name} is declared twice")
         self._commands[command.name] = command
+        self.names.add(command.name.encode())
         self._allow(command)
 
     def allow(self, level: int) -> None:
@@ -79,6 +82,7 @@ class CommandTable:
             self._calls.clear()
             if other:
                 self._renamed[other.encode()] = name.encode()
+                self.names.add(other.encode())
 
     def _undo_renaming(self, argv: list[bytes]) -> None:
         """Call by its own name what a client calls by another. Raises CommandError where it may not call it."""
@@ -136,27 +140,28 @@ class CommandTable:
         if command is None:
             raise errors.unknown_command(argv)
         if command.subcommands and len(argv) > 1:
-            sub = command.subcommands.get(argv[1].lower())
-            if (
-                sub is None
-                or (sub.internal and not internal)
-                or (command.name == "debug" and not sub.accepts(len(argv)))
-            ):
-                raise errors.wrong_subcommand(argv) if command.name == "debug" else errors.unknown_subcommand(argv)
-            command = sub
+            if (text := self.maybe_no_subcommand(command, argv, internal=internal)) is not None:
+                raise CommandError(text)
+            command = command.subcommands[argv[1].lower()]
         if not command.accepts(len(argv)):
             raise CommandError(self.reject(command)) if internal else errors.wrong_arity(command.name)
         return command
+
+    @staticmethod
+    def maybe_no_subcommand(container: Command, argv: list[bytes], *, internal: bool = False) -> str | None:
+        """The error for a call whose second word names no sub-command of its container; None where it names one."""
+        sub = container.subcommands.get(argv[1].lower())
+        if sub is not None and sub.internal and not internal:
+            sub = None
+        if container.name == "debug":
+            return None if sub is not None and sub.accepts(len(argv)) else errors.wrong_subcommand(argv).text
+        return None if sub is not None else errors.unknown_subcommand_text(container.name, argv)
 
     @staticmethod
     def reject(command: Command) -> str:
         """Count a call with the wrong number of arguments. Returns the text of its error."""
         command.rejected_calls += 1
         return errors.wrong_arity_text(command.name)
-
-    def has_name(self, name: bytes) -> bool:
-        """Whether a command of any level was declared by this lower-case name, or renamed to it."""
-        return name.decode("latin-1") in self._commands or name in self._renamed
 
     def lookup_run(self, commands: list[list[bytes]]) -> Command | None:
         """The command that all of them call, in the same letters and with as many arguments as it takes; else None, and

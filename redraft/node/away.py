@@ -15,7 +15,7 @@ from redraft.commands.traits import UNWATCHES, WATCHES
 from redraft.node.bundles import MOST_SHARE_BYTES
 from redraft.node.forwarded import ForwardedRequest
 from redraft.node.forwarding import may_wait
-from redraft.node.resolver import Where
+from redraft.node.resolver import Resolved, Where
 from redraft.node.router import Router, skip
 from redraft.node.session import ReplyMode, Session
 from redraft.node.turns import LOOK_NS, walk_ns
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from redraft.node.redirect import Redirect
     from redraft.node.resolver import Resolver
     from redraft.node.seen_scripts import SeenScripts
+    from redraft.node.sieve import Sieve
     from redraft.node.turns import Turns
     from redraft.node.watches import Watches
     from redraft.settings import Settings
@@ -49,6 +50,7 @@ class Host(Protocol):
     seen_scripts: SeenScripts
     settings: Settings
     shard: Shard
+    sieve: Sieve
     table: CommandTable
     turns: Turns
     watches: Watches
@@ -87,8 +89,8 @@ class Away:
                 return
             found = node.resolver.resolve(session, argv, may_serve=False)
             command = found.command
-            waits = command is not None and found.where in _MAY_WAIT and may_wait(command, argv)
-            if gathered.commands and (waits or found.where not in JOINS[where]):
+            may_block = command is not None and found.where in _MAY_WAIT and may_wait(command, argv)
+            if gathered.commands and (may_block or found.where not in JOINS[where]):
                 self._send(where, gathered)
                 gathered = ForwardedRequest(session, [])
                 if session.is_blocked():
@@ -97,6 +99,8 @@ class Away:
                 if session.close_after_reply:
                     return
             if command is None or found.where not in JOINS:
+                if self._may_sift(session, found) and node.sieve.takes(session, commands, position):
+                    return
                 if not node.router.act(session, found, argv, None):
                     session.backlog.extend(commands[position:])
                     return
@@ -106,16 +110,20 @@ class Away:
                 if not gathered.commands or found.where is Where.LEADER:
                     where = found.where
                 self._join(gathered, command, argv)
-                gathered.may_wait = waits
-                gathered.waits_here = waits and command.kind is Kind.DATA_READ and node.shard.is_held
+                gathered.may_wait = may_block
+                gathered.waits_here = may_block and command.kind is Kind.DATA_READ and node.shard.is_held
                 is_long = walk_ns(node.shard.keyspace, session, command, argv) >= LOOK_NS
-                if waits or is_long or session.reply_mode is not ReplyMode.ON:
+                if may_block or is_long or session.reply_mode is not ReplyMode.ON:
                     self._send(where, gathered)
                     gathered = ForwardedRequest(session, [])
             if session.is_blocked():
                 session.backlog.extend(commands[position + 1 :])
                 return
         self._send(where, gathered)
+
+    def _may_sift(self, session: Session, found: Resolved) -> bool:
+        """Whether a command is refused, and those behind it would not be answered MOVED."""
+        return found.error is not None and not self._node.redirect.applies_to(session)
 
     def _route_run(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> bool:
         """Route a chunk that calls only one command, once or in a pipeline. Returns whether it did."""

@@ -68,9 +68,11 @@ from redraft.node.seen_scripts import SeenScripts
 from redraft.node.session_context import SessionContext
 from redraft.node.settling import Settling
 from redraft.node.side import FurtherSide, Side, share_config
+from redraft.node.sieve import Sieve
 from redraft.node.slices import Slices
 from redraft.node.slot_map import SlotMap
 from redraft.node.splitting import Splitting
+from redraft.node.spread import Spreads
 from redraft.node.stopping import Stopping
 from redraft.node.switch import Switch
 from redraft.node.turns import Turns
@@ -121,6 +123,7 @@ def new_node(settings: Settings, clock: Clock, random: Random, table: CommandTab
     node.input = Input(node)
     node.receive = node.input.receive
     node.turns = Turns(settings, clock, node.desk, node.often, node.input.parse)
+    node.spreads = Spreads(node)
     node.slices = Slices(clock, node.desk)
     node.channels = Channels(node)
     node.busy = Busy(node)
@@ -156,6 +159,7 @@ def make_side(node: Side) -> None:
     node.room = Room(node)
     node.evictor = Evictor(node)
     node.away = Away(node)
+    node.sieve = Sieve(node)
     node.redirect = Redirect(node)
     node.crowd = Crowd(node)
     node.reads = Reads(node)
@@ -256,7 +260,7 @@ def _first_conf(config: ConfigGroup, group: GroupId) -> ConfState:
 def _add_switch(node: Node) -> None:
     """The cluster has several shards: commands go to that of their keys from now on."""
     switch = Switch(node)
-    node.switch, node.spreads = switch, switch.spreads
+    node.switch = switch
     for side in node.sides:
         side.front = switch
         side.scripts.check_keys = partial(switch.check_keys, side.place)

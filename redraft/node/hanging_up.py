@@ -28,6 +28,11 @@ def tells_of_lost_leader(reply: Any) -> bool:
     return type(reply) is CommandError and reply.text in _TEXTS
 
 
+def mentions_lost_leader(data: bytes) -> bool:
+    """Whether any of some encoded replies may tell of a lost leader; a value may hold the same bytes."""
+    return any(each in data for each in _ENCODED)
+
+
 def ends_with_lost_leader(data: bytes) -> bool:
     """Whether the last of some encoded replies only tells of a lost leader."""
     return data.endswith(_ENCODED)

@@ -27,7 +27,6 @@ from redraft.ids import FIRST_SHARD_GROUP, NodeId
 from redraft.node.replica import Persist
 from redraft.node.session import Session
 from redraft.node.side import Side
-from redraft.node.spread import Spreads
 from redraft.settings import Settings
 
 
@@ -37,8 +36,6 @@ class Node(Side):
     def __init__(self, settings: Settings, clock: Clock, random: Random, table: CommandTable) -> None:
         super().__init__(settings, clock, random, table)
         self.whole = self
-        self.spreads: Spreads | None = None
-        """Commands that several shards are executing; None where there is one shard."""
         self.switch = None
         self.sides = [self]
         self.visited = [self]
@@ -134,9 +131,7 @@ class Node(Side):
 
     def end_tick(self, *, idle: bool = False) -> None:
         """Do the tick's share of background work. `idle`: there was no input."""
-        if self.spreads is not None:
-            self.spreads.answer_finished()
-            self.moving.step()
+        self._end_shares()
         if self.desk.soon:
             self.desk.hand_out()
         self.slices.step()
@@ -144,6 +139,13 @@ class Node(Side):
             return
         for side in self.visited:
             side.replica.end_tick(idle=idle)
+
+    def _end_shares(self) -> None:
+        """Go on with whatever has waited for sessions of this node's own: divided commands, and moves."""
+        if self.spreads.under_way:
+            self.spreads.answer_finished()
+        if self.switch is not None:
+            self.moving.step()
 
     def has_rest(self) -> bool:
         """Whether work is left for the next tick: unfinished commands, published messages, or keys to move."""
@@ -202,9 +204,7 @@ class Node(Side):
             for side in self.visited:
                 if side.reads.gathered:
                     side.reads.ask()
-            if self.spreads is not None:
-                self.spreads.answer_finished()
-                self.moving.step()
+            self._end_shares()
             if self.desk.guests:  # also where no link is left: what leaves next is for clients only
                 self.desk.answer_guests()
         if not self.peers.has_links():
@@ -239,9 +239,7 @@ class Node(Side):
         self.slices.check()
         assert all(side.plain == self.is_plain() for side in self.sides)
         if not self.loading:
-            for part in (self.config, self.turns, self.memory, self.slot_map):
+            for part in (self.config, self.turns, self.memory, self.slot_map, self.spreads):
                 part.check()
-            if self.spreads is not None:
-                self.spreads.check()
             for side in self.sides:
                 side.check_parts()

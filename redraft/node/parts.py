@@ -67,9 +67,11 @@ from redraft.node.scripts import Scripts
 from redraft.node.seen_scripts import SeenScripts
 from redraft.node.session import Session
 from redraft.node.settling import Settling
+from redraft.node.sieve import Sieve
 from redraft.node.slices import Slices
 from redraft.node.slot_map import SlotMap
 from redraft.node.splitting import Splitting
+from redraft.node.spread import Spreads
 from redraft.node.statistics import NodeStatistics
 from redraft.node.stopping import ShutdownRequest, Stopping
 from redraft.node.turns import Turns
@@ -97,7 +99,9 @@ class Parts:
     router: Router
     scripts: Scripts
     seen_scripts: SeenScripts
+    sieve: Sieve
     slices: Slices
+    spreads: Spreads
     turns: Turns
 
     # Data that are replicated; made when the groups are (`composition.add_groups`): `shard`, `replica`, `blocking`,

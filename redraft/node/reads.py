@@ -18,6 +18,8 @@ waits for the session's own writes.
 
 Invariants: a session waits here with at most one run of reads, and is blocked meanwhile; a round is asked for only
 after the reads in it have come in.
+
+The file is long because it has both ends of a read index: the node that asks, and the leader that answers.
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ to it: clients that are sent to a node which has just died would only come back.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from redraft.addresses import is_anywhere
@@ -88,8 +88,12 @@ class Redirect:
             or (slot := maybe_slot(command, argv)) is None
         ):
             return None
-        host, port = host_and_port(self._node.members.address(leader))
-        return CommandError(f"MOVED {slot} {host}:{port}")
+        return CommandError(self.error_texts([slot])[0])
+
+    def error_texts(self, slots: Iterable[int]) -> list[str]:
+        """The errors that send a client to the leader, which must be known, for each of some slots."""
+        host, port = host_and_port(self._node.members.address(self.leader()))
+        return [f"MOVED {slot} {host}:{port}" for slot in slots]
 
 
 def host_and_port(address: str) -> tuple[str, int]:

@@ -39,7 +39,7 @@ from redraft.node.session import Session
 from redraft.node.slot_map import slots_by_log
 from redraft.node.split import Queued
 from redraft.node.turns import LOOK_NS, walk_ns
-from redraft.slots import key_slot
+from redraft.slots import key_slot, slots_of
 
 if TYPE_CHECKING:
     from redraft.cluster.config_group import ConfigGroup
@@ -160,7 +160,7 @@ class Resolver:
         too; at most `most`.
 
         A refusal changes nothing for the next command, so `admission` is asked once about each. The run ends before
-        what needs more than an answer (EXEC, HTTP), and before sub-commands and names that were changed.
+        what needs more than an answer (EXEC, HTTP), and before sub-commands that exist and names that were changed.
         """
         if session.close_after_reply or session.closed or session.is_surplus:
             return []
@@ -177,10 +177,14 @@ class Resolver:
             command = table.by_name.get(name)
             unknown = argv if command is None else []
             if command is None:
-                if name in HTTP or table.has_name(name):
+                if name in HTTP or name in table.names:
                     break
                 texts.append(errors.unknown_command_text(argv))
-            elif command.subcommands or EXECUTES_QUEUE in command.traits:
+            elif command.subcommands:
+                if len(argv) == 1 or (text := table.maybe_no_subcommand(command, argv)) is None:
+                    break
+                texts.append(text)
+            elif EXECUTES_QUEUE in command.traits:
                 break
             elif not command.accepts(len(argv)):
                 session.last_command = command
@@ -195,6 +199,23 @@ class Resolver:
                 session.last_command = command
                 texts.append(not_admitted[command])
         return texts
+
+    def redirections(self, session: Session, command: Command, argvs: list[list[bytes]]) -> list[str]:
+        """The errors of calls that follow one of `command` that was answered MOVED, as long as they call it too."""
+        node = self._node
+        if command.find_keys is not None or self._accepts_stale(session):
+            return []
+        by_name, keys = node.table.by_name, []
+        for argv in argvs:
+            if by_name.get(argv[0]) is not command or not command.accepts(len(argv)):
+                break
+            keys.append(argv[command.first_key])
+        return node.redirect.error_texts(slots_of(keys))
+
+    def is_unknown(self, name: bytes) -> bool:
+        """Whether a name is that of no command, for clients and guests alike, and needs no more than an error."""
+        name = name.lower()
+        return name not in HTTP and name not in self._node.table.names
 
     def _without_permission(self, session: Session, command: Command, argv: list[bytes]) -> Resolved:
         """As `resolve`, at a node that may not serve data: it does not lead, or is not sure that it does."""
@@ -251,12 +272,14 @@ class Resolver:
             session.sent_away_ms = self._node.steady_ms
         return error
 
+    def _accepts_stale(self, session: Session) -> bool:
+        return session.reads_stale or self._node.settings.read_consistency == "stale"
+
     def _may_read_own_data(self, session: Session, command: Command, argv: list[bytes]) -> bool:
         """Whether a command is a read that accepts stale data. A node that is still founding the cluster serves none,
         since it may have lost its data."""
         node = self._node
-        stale = session.reads_stale or node.settings.read_consistency == "stale"
-        if not stale or node.founding.under_way or not node.shard.is_held:
+        if not self._accepts_stale(session) or node.founding.under_way or not node.shard.is_held:
             return False
         return command.kind is Kind.DATA_READ and not command.blocks(argv) and self._has_slots(command, argv)
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Protocol
 
 from redraft.commands import errors
@@ -28,7 +28,7 @@ from redraft.errors import CommandError
 from redraft.node.permission import OutdatedPermissionError, Permission, Right
 from redraft.node.resolver import HTTP, Resolved, Where
 from redraft.node.session import NO_REPLY, ReplyMode, Session
-from redraft.node.turns import walk_ns
+from redraft.node.turns import PIECE_BYTES, walk_ns
 from redraft.resp.encoder import encode, encode_all, encode_errors
 from redraft.resp.reply import QUEUED
 from redraft.shard.batch import Batch
@@ -62,11 +62,20 @@ LEADER = Right.LEADER
 
 READS_PER_LOOK = 64
 """How many replies are made between two looks at how much a client is owed."""
+MOST_PACKED = 1000
+"""The longest run of writes that is packed anew to be logged in one go."""
 
 
 def skip(rest: Iterator[object], count: int) -> None:
     """Advance an iterator past so many items."""
     next(islice(rest, count, count), None)
+
+
+def _maybe_packed(commands: list[list[bytes]]) -> bytes | None:
+    """The bytes of a run that came inline or has waited; None where it is a single command, or too much for one go."""
+    if not 1 < len(commands) <= MOST_PACKED or sum(map(len, chain.from_iterable(commands))) > PIECE_BYTES:
+        return None
+    return b"".join([pack(tuple(argv)) for argv in commands])
 
 
 class Context(Protocol):
@@ -89,6 +98,12 @@ class Crowd(Protocol):
     def take(self, session: Session, commands: list[list[bytes]], command: Command) -> None: ...
 
     def execute(self) -> None: ...
+
+
+class Sifts(Protocol):
+    """Takes mistakes out of pipelines."""
+
+    def takes(self, session: Session, commands: list[list[bytes]], start: int) -> bool: ...
 
 
 class RunsScripts(Protocol):
@@ -138,6 +153,9 @@ class Host(Protocol):
 
     @property
     def scripts(self) -> RunsScripts: ...
+
+    @property
+    def sieve(self) -> Sifts: ...
 
     def stir(self) -> None: ...
 
@@ -208,6 +226,8 @@ class Router:
                             node.watches.on_batched(command, argv, session.database, batch)
                         continue
             found = node.resolver.resolve(session, argv, may_serve=True)
+            if found.error is not None and node.sieve.takes(session, commands, position - 1):
+                return
             if not self.act(session, found, argv, permission):
                 session.backlog.extend(commands[position - 1 :])
                 return
@@ -262,7 +282,7 @@ class Router:
         ):
             session.out.append(encode_all(shard.read(session, command, commands, session.database), session.protocol))
         else:
-            if packed is None or node.watches.watchers:
+            if node.watches.watchers or (packed is None and (packed := _maybe_packed(commands)) is None):
                 return False
             if not node.is_stirred:
                 node.stir()
@@ -315,7 +335,7 @@ class Router:
     def _close_if_owed_too_much(self, session: Session) -> bool:
         """Close a session whose replies of this tick alone exceed client-output-buffer-limit. Returns whether it did. A
         guest's limit is checked by its own node."""
-        if session.is_guest:
+        if session.is_guest and session.whole is None:
             return False
         limit = self._node.settings.output_limit_normal.hard_bytes
         size = sum(map(len, session.out)) if limit else 0
@@ -351,12 +371,15 @@ class Router:
         says: more refusals behind a refusal, more PINGs behind a PING. Returns how many it answered, which is no more
         than may stand between two looks at the turn."""
         node = self._node
-        _, command, error = found
+        where, command, error = found
         if error is not None and session.reply_mode is ReplyMode.ON:
             following = node.table.lookup_run([commands[start]]) if session.plain and node.plain else None
-            if following is not None and not following.denies_oom:
+            if where is Where.MOVED and following is not None and following is command:
+                texts = node.resolver.redirections(session, following, commands[start : start + READS_PER_LOOK])
+            elif following is not None and not following.denies_oom:
                 return 0  # a lone mistake should not pay for the search
-            texts = node.resolver.refusals(session, commands, start, READS_PER_LOOK)
+            else:
+                texts = node.resolver.refusals(session, commands, start, READS_PER_LOOK)
             if count := len(texts):
                 node.statistics.errors.count_all(texts)
                 session.answer_encoded(encode_errors(texts))

@@ -42,7 +42,7 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.traits import FOR_LEADER, IN_ONE_SHARD, MAY_WAIT, SCANS
 from redraft.errors import CommandError
 from redraft.node.guests import NO_LIMITS
-from redraft.node.hanging_up import ends_with_lost_leader
+from redraft.node.hanging_up import ends_with_lost_leader, mentions_lost_leader
 from redraft.node.session import NO_REPLY, Blocked, Session
 from redraft.resp import elements
 from redraft.resp.encoder import encode
@@ -114,7 +114,7 @@ class Spreads:
 
     def __init__(self, node: Host) -> None:
         self._node = node
-        self._spreads: list[_Spread] = []
+        self.under_way: list[_Spread] = []
 
     def begin(
         self,
@@ -151,14 +151,30 @@ class Spreads:
 
         def in_order(replies: list[bytes]) -> bytes:
             found = {place: iter(elements.replies(data)) for place, data in zip(by_place, replies, strict=True)}
-            answers = [next(found[place]) for place in places]
-            if self._node.desk.hangs_up_on(session):
-                # Nothing behind an answer that only tells of a lost leader is answered.
-                lost = next((number for number, each in enumerate(answers, 1) if ends_with_lost_leader(each)), None)
-                answers = answers[:lost]
-            return b"".join(answers)
+            return self._joined(session, [next(found[place]) for place in places])
 
         self._begin(session, by_place, in_order)
+
+    def begin_sifted(
+        self, session: Session, place: int, commands: list[list[bytes]], mistakes: list[bool], refusals: list[bytes]
+    ) -> None:
+        """Have one shard execute the `commands` that are left of a pipeline without its mistakes (`sieve`). `mistakes`
+        says of each command of the pipeline whether it is one, and `refusals` has the replies to those."""
+
+        def in_order(replies: list[bytes]) -> bytes:
+            found = (iter(elements.so_many(replies[0], mistakes.count(False))), iter(refusals))
+            return self._joined(session, [next(found[is_mistake]) for is_mistake in mistakes])
+
+        self._begin(session, {place: commands}, in_order)
+
+    def _joined(self, session: Session, replies: list[bytes]) -> bytes:
+        """The replies to a pipeline. For a client that is to be cut off when a leader is lost, they end with the first
+        that tells of that."""
+        data = b"".join(replies)
+        if not self._node.desk.hangs_up_on(session) or not mentions_lost_leader(data):
+            return data
+        lost = next((number for number, each in enumerate(replies, 1) if ends_with_lost_leader(each)), None)
+        return b"".join(replies[:lost])
 
     def _begin(
         self,
@@ -170,7 +186,7 @@ class Spreads:
         parts = [self._part(session, place) for place in commands]
         spread = _Spread(session, parts, put_together, again, self._node.slot_map.version)
         self._node.desk.block(session, Blocked("leader", on_cancel=lambda: self._end(spread)))
-        self._spreads.append(spread)
+        self.under_way.append(spread)
         for part, share in zip(spread.parts, commands.values(), strict=True):
             side = self._node.sides[part.side]
             side.stir()
@@ -193,7 +209,7 @@ class Spreads:
     def answer_finished(self) -> None:
         """Answer those whose shares are all done."""
         desk = self._node.desk
-        for spread in self._spreads[::-1]:  # a share that was divided again comes before what it is a share of
+        for spread in self.under_way[::-1]:  # a share that was divided again comes before what it is a share of
             if any(part.killed for part in spread.parts):  # it was owed too much
                 desk.hang_up(spread.session)
             elif not all(map(_is_done, spread.parts)):
@@ -221,17 +237,17 @@ class Spreads:
         )
 
     def _end(self, spread: _Spread) -> None:
-        self._spreads.remove(spread)
+        self.under_way.remove(spread)
         for part in spread.parts:
             self._node.desk.close(part)
             del self._node.desk.parts[part.id]
 
     def check(self) -> None:
         """Assert the invariant."""
-        sessions = [spread.session for spread in self._spreads]
+        sessions = [spread.session for spread in self.under_way]
         assert len(sessions) == len(set(sessions))
         assert all(session.blocked is not None for session in sessions)
-        assert {part.id for spread in self._spreads for part in spread.parts} <= self._node.desk.parts.keys()
+        assert {part.id for spread in self.under_way for part in spread.parts} <= self._node.desk.parts.keys()
 
 
 def _is_done(part: Session) -> bool:

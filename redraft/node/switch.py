@@ -114,6 +114,7 @@ class Host(Protocol):
     redirect: Redirect
     seen_scripts: SeenScripts
     slot_map: SlotMap
+    spreads: Spreads
     steady_ms: int
     table: CommandTable
     turns: Turns
@@ -127,7 +128,6 @@ class Switch:
 
     def __init__(self, node: Host) -> None:
         self._node = node
-        self.spreads = Spreads(node)
         self._weaving = Weaving(node)
         self._own_part = OwnPart(node)
         self._held_until_ms: dict[Session, int] = {}
@@ -210,9 +210,12 @@ class Switch:
         slot_places, keys = self._node.slot_map.places, list[bytes]()
         for argv in commands:
             at = self._by_one_key.get(argv[0], len(argv))
-            if at >= len(argv):
+            if at < len(argv):
+                keys.append(argv[at])
+            elif keys and (argv[0] in self._by_one_key or self._node.sides[0].resolver.is_unknown(argv[0])):
+                keys.append(keys[-1])  # any side refuses a mistake, so it goes with the command before it
+            else:
                 break
-            keys.append(argv[at])
         places = [slot_places[slot] for slot in slots_of(keys)]
         return places[: places.index(SHUT)] if SHUT in places else places
 
@@ -226,7 +229,7 @@ class Switch:
             return False
         count = 0 if session.segments else len(places)  # the shards must see what it has written before
         if count:
-            self.spreads.begin_pipeline(session, commands[:count], places)
+            self._node.spreads.begin_pipeline(session, commands[:count], places)
         session.backlog.extend(commands[count:])
         return True
 
@@ -400,7 +403,7 @@ class Switch:
                 is_once = NOT_TWICE in found.command.traits
                 places = partial(self._own_part.places, found.command) if is_once else None
                 again = None if found.command.has_keys else Again(argv, places)
-                self.spreads.begin(session, found.command, *divided, again=again)
+                self._node.spreads.begin(session, found.command, *divided, again=again)
                 return True
             text = (
                 errors.CROSS_SLOT if found.command.has_keys or EXECUTES_QUEUE in found.command.traits else NOT_AT_ONCE

@@ -73,6 +73,8 @@ def encode_all(values: list[Any], protocol: int) -> bytes:
         return packed[packed.index(b"\n") + 1 :]
     if type(values[0]) is int and list(map(type, values)).count(int) == len(values):
         return b":%d\r\n" * len(values) % tuple(values)
+    if type(values[0]) is CommandError and list(map(type, values)).count(CommandError) == len(values):
+        return encode_errors([value.args[0] for value in values])
     return b"".join([encode(value, protocol) for value in values])
 
 

@@ -193,9 +193,14 @@ class Executor:
                 return together
         if command.looks and self.counts_calls:
             self.lookups.look_for(command, argvs, context.db, context.now_ms)
+        refusals: list[str] = []
         for argv in argvs:
             try:
                 replies.append(handler(context, argv))
+            except CommandError as error:
+                error.__traceback__ = None  # its frames would hold it in a cycle
+                replies.append(error)
+                refusals.append(error.args[0])
             except Exception as error:  # noqa: BLE001 - see the module's docstring
                 replies.append(self.failed(command, argv, error))
             ended = monotonic_ns()
@@ -205,6 +210,9 @@ class Executor:
         if context.waiter_token is not None and NAMES_WAITER not in command.traits:
             context.waiter_token = None  # it was for this command, whether that had to wait or not
         if self.counts_calls:
+            if refusals:
+                command.failed_calls += len(refusals)
+                self.errors.count_all(refusals)
             took, calls = started - first, len(argvs)
             command.calls += calls
             self.commands += calls

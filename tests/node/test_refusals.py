@@ -48,7 +48,8 @@ def outcome(world: World, settle: Callable[[], None], chunks: list[list[str]]) -
     for chunk in chunks:
         client.ask(*chunk)
         settle()
-    calls = [(each.name, each.calls, each.rejected_calls, each.failed_calls) for each in world.node.table]
+    table = world.node.table
+    calls = [(each.name, each.calls + each.passed_calls, each.rejected_calls, each.failed_calls) for each in table]
     return client.raw, world.node.statistics.errors, [each for each in calls if any(each[1:])], client.session.killed
 
 

@@ -3,10 +3,9 @@
 Each works on a few keys that all share: registers (also by WATCH, GET, MULTI, SET, EXEC, and by several SETs in one
 pipeline), counters (also several INCRs in one), queues (BLPOP among the ways to take), hashes, sets (members taken at
 random), transfers between counters in a transaction, registers that expire. Many a command is called by a script, which
-may not name its key. Keys are changed every few seconds, and deleted a while later. Some writes have names (REDRAFT
-ONCE): they are sent again, to whatever node, until there is an answer, and some once more, to be answered the same.
-What an error tells is as in
-`chaos.load`:
+may not name its key. Some pipelines have mistakes between their commands. Keys are changed every few seconds, and
+deleted a while later. Some writes have names (REDRAFT ONCE): they are sent again, to whatever node, until there is an
+answer, and some once more, to be answered the same. What an error tells is as in `chaos.load`:
 
 * CLUSTERDOWN, LOADING and the like: it was not executed (nor was a command of a newer version, see `support.newer`,
   which is refused until all nodes know it);
@@ -22,7 +21,7 @@ may be old and are left out; the writes, and what they were answered, may not.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Any, Protocol
@@ -69,6 +68,9 @@ SCRIPTED = frozenset(
     }
 )  # fmt: skip
 """Commands that clients also have a script call."""
+MISTAKES: tuple[tuple[Any, ...], ...] = (("NOSUCH", "key"), ("GET",), ("SET", "key"))
+"""Clients put these before, between and behind their commands now and then."""
+REFUSALS = ("ERR unknown command 'NOSUCH'", "ERR wrong number of arguments", "BUSY Redis is busy")
 REPEATS_NS = 12 * SECOND
 """So long a write with a name is sent again: its key is deleted some time later."""
 ACCOUNTS = ("a", "b", "c")
@@ -247,6 +249,9 @@ class Client:
         self._names: Random = clients.cluster.random(f"names of client {number}")
         self._pauses: Random = clients.cluster.random(f"pauses of client {number}")
         self._runs: Random = clients.cluster.random(f"runs of client {number}")
+        self._typos: Random = clients.cluster.random(f"mistakes of client {number}")
+        self._mistakes: deque[bool] = deque()
+        """Whether each reply that is still to come is that to a mistake; empty for a pipeline without any."""
         self._named: tuple[Any, ...] | None = None
         """The write with a name that is not answered yet."""
         self._is_repeated = False
@@ -339,6 +344,11 @@ class Client:
         self._wanted = len(commands)
         self._replies = []
         self._asked += 1
+        self._mistakes = deque()
+        if all(command[0] in SCRIPTED for command in commands) and self._typos.random() < 0.1:
+            commands = [each for command in commands for each in (self._typos.choice(MISTAKES), command)]
+            commands.append(self._typos.choice(MISTAKES))
+            self._mistakes.extend([command in MISTAKES for command in commands])
         data = b"".join(pack(tuple(map(as_word, command))) for command in commands)
         self._connection.send(near=True, data=data)
         self._cluster.events.after(PATIENCE_NS, self._give_up, self._asked)
@@ -362,8 +372,11 @@ class Client:
         while (reply := self._reader.gets()) is not NOTHING:
             if not self.waits:
                 raise AssertionError(f"client {self._number} is answered {reply!r} to nothing")
-            self._replies.append(reply)
-            if len(self._replies) == self._wanted:
+            if not (self._mistakes and self._mistakes.popleft()):
+                self._replies.append(reply)
+            elif not (isinstance(reply, ReplyError) and str(reply).startswith(REFUSALS)):
+                raise AssertionError(f"client {self._number} is answered {reply!r} to a mistake")
+            if len(self._replies) == self._wanted and not self._mistakes:
                 self._answered()
 
     def ended(self) -> None:

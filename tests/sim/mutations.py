@@ -257,7 +257,7 @@ MUTATIONS = (
         ("shard/executor.py", "return self._refuse(command, argvs)", 'raise StorageError("no such database")'),
     ), only="databases"),
     Mutation("log-words-of-clients", "clients may send the log's own words", (
-        ("commands/table.py", "                or (sub.internal and not internal)\n", ""),
+        ("commands/table.py", "sub is not None and sub.internal and not internal", "False"),
     )),
     Mutation("level-of-the-newest", "a feature level is used as soon as one node knows it", (
         ("cluster/table.py", "return min((record.level", "return max((record.level"),

@@ -1,0 +1,127 @@
+"""Mistakes in the midst of a pipeline: the commands between them go together, and all is answered in order."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from redraft.slots import key_slot
+from support.fleet import Fleet, say
+from support.processes import ReplyError
+from support.shards import fleet_of_four
+from support.world import World
+
+GOOD = ("SET {} 5", "SET {} text", "GET {}", "INCR {}", "DEL {}", "RPUSH {} a", "LRANGE {} 0 -1", "HGETALL {}")
+MISTAKES = ("NOSUCH {}", "GET", "GET {} more", "SET {}", "CLIENT NOSUCH")
+OTHERS = ("PING", "SELECT 1", "SELECT 0", "DBSIZE", "MULTI", "EXEC", "gEt {}", "BLPOP {} x", "HELLO 4")
+
+
+def new_fleet(shards: int) -> Fleet:
+    if shards == 4:
+        return fleet_of_four()
+    fleet = Fleet()
+    fleet.elect()
+    return fleet
+
+
+def between(lines: list[str]) -> list[str]:
+    """Each of some commands with a mistake behind it."""
+    return [each for line in lines for each in (line, "NOSUCH")]
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize("node", [1, 3], ids=["leader", "follower"])
+def test_replies_and_counts_are_those_of_commands_that_come_one_by_one(shards: int, node: int) -> None:
+    random = Random(shards + node)
+    kinds = random.choices([GOOD, MISTAKES, OTHERS], [10, 8, 1], k=240)
+    lines = [random.choice(kind).format(f"key-{random.randrange(6)}") for kind in kinds]
+    outcomes = []
+    for size in (1, 40):
+        fleet = new_fleet(shards)
+        client = fleet[node].connect()
+        for start in range(0, len(lines), size):
+            client.ask(*lines[start : start + size])
+            fleet.settle()
+        rejected = {each.name: each.rejected_calls for each in fleet[node].node.table}
+        outcomes.append((client.raw, rejected, fleet[node].node.observer.errors()))
+    assert outcomes[0] == outcomes[1]
+
+
+@pytest.mark.parametrize("shards", [1, 4])
+@pytest.mark.parametrize(("line", "reply"), [("GET key-{}", None), ("INCR key-{}", 1)])
+def test_a_follower_asks_the_leader_a_few_times_and_not_for_each_command(shards: int, line: str, reply: object) -> None:
+    fleet = new_fleet(shards)
+    client = fleet[3].connect()
+    say(fleet, client, line.format("seen"))
+    client.ask(*between([line.format(number) for number in range(200)]))
+    for _ in range(20):
+        fleet.tick_all()
+    replies = client.replies()
+    assert replies[::2] == [reply] * 200
+    assert {str(each)[:28] for each in replies[1::2]} == {"ERR unknown command 'NOSUCH'"}
+
+
+def test_reads_between_mistakes_see_the_writes_before_them(fleet: Fleet) -> None:
+    client = fleet[1].connect()
+    assert say(fleet, client, *between(["SET k v", "GET k", "GET k"]))[::2] == [b"OK", b"v", b"v"]
+
+
+def test_a_leader_that_is_cut_off_answers_no_read_between_mistakes(fleet: Fleet) -> None:
+    client = fleet[1].connect()
+    fleet.cut(1)
+    fleet.pass_time(3000, paused=(1,))
+    say(fleet, fleet[fleet[2].node.shard.raft.leader_id].connect(), "SET k new")
+    client.ask("NOSUCH", *between(["GET k"] * 3))
+    fleet.settle()
+    assert not client.replies()
+    fleet.heal()
+    fleet.pass_time(1000)
+    assert client.replies()[1::2] == [b"new"] * 3
+
+
+@pytest.mark.parametrize("wish", ["error", "close"])
+def test_writes_between_mistakes_whose_leader_dies(fleet: Fleet, wish: str) -> None:
+    client = fleet[2].connect()
+    say(fleet, client, f"CLIENT ON-UNKNOWN-OUTCOME {wish}")
+    client.ask("NOSUCH", *between(["INCR n"] * 2))
+    fleet.tick_all()
+    fleet.kill(1)
+    fleet.settle()
+    codes = [str(each).split()[0] for each in client.replies()]
+    assert codes == (["ERR"] if wish == "close" else ["ERR", "UNKNOWN", "ERR", "UNKNOWN", "ERR"])
+    assert client.closed == (wish == "close")
+
+
+def test_a_client_that_goes_leaves_nothing_behind(fleet: Fleet) -> None:
+    client = fleet[2].connect()
+    client.ask("NOSUCH", *between(["INCR n"] * 2))
+    fleet.tick_all()
+    assert fleet[2].node.desk.parts
+    client.hang_up()
+    fleet.settle()
+    assert not fleet[2].node.desk.parts
+    assert not fleet[2].node.spreads.under_way
+
+
+def test_mistakes_do_not_lift_the_limit_of_a_clients_replies() -> None:
+    world = World()
+    client = world.connect()
+    client("SET", "k", b"x" * 100_000)
+    client("CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0")
+    client.ask(*between(["GET k"] * 400))
+    world.settle()
+    assert client.closed
+    assert world.node.table.by_name[b"get"].calls < 200
+
+
+@pytest.mark.parametrize("before", ["PING", "READONLY"])
+def test_a_client_that_is_sent_on_is_told_so_for_each_command(fleet: Fleet, before: str) -> None:
+    lines = [f"{name} key-{number}" for name in ("GET", "INCR") for number in range(100)]
+    lines += ["INCR", "INCR a", "MGET a b", "MGET b a", "NOSUCH", *between(["INCR a", "GET b", "INCR c"])]
+    client, other = fleet[2].connect(), fleet[2].connect()
+    for each in (client, other):
+        say(fleet, each, "CLIENT REDIRECT moved", before)
+    replies = say(fleet, client, *lines)
+    assert replies == [reply for line in lines for reply in say(fleet, other, line)]
+    assert replies[199] == ReplyError(f"MOVED {key_slot(b'key-99')} 10.0.0.1:7000")
