@@ -100,7 +100,10 @@ class Context:
     def select(self, database: int) -> None:
         """Make `database` the one that the next commands work on."""
         self.database = database
-        self.db = self.keyspace.databases[database]
+        try:
+            self.db = self.keyspace.databases[database]
+        except KeyError:
+            self.db = self.keyspace.database(database)
 
     @property
     def random(self) -> Random:

@@ -20,7 +20,7 @@ from collections.abc import Callable
 from functools import cache
 from typing import NamedTuple
 
-from redraft.keyspace.database import Database
+from redraft.keyspace.keyspace import Keyspace
 
 DELETED = ("g", b"del")
 REMOVALS = (b"del", b"evicted")
@@ -61,10 +61,10 @@ def read(text: str) -> tuple[Told, ...]:
 class Call:
     """A command that was executed, and the events that it has."""
 
-    __slots__ = ("_databases", "argv", "changed", "database", "events", "later", "touched", "was_there")
+    __slots__ = ("_keyspace", "argv", "changed", "database", "events", "later", "touched", "was_there")
 
-    def __init__(self, databases: list[Database], database: int, argv: list[bytes]) -> None:
-        self._databases = databases
+    def __init__(self, keyspace: Keyspace, database: int, argv: list[bytes]) -> None:
+        self._keyspace = keyspace
         self.database = database
         """The selected database."""
         self.argv = argv
@@ -80,7 +80,7 @@ class Call:
 
     def is_there(self, key: bytes, database: int | None = None) -> bool:
         """Whether there is a key now."""
-        return self._databases[self.database if database is None else database].peek(key) is not None
+        return self._keyspace.database(self.database if database is None else database).peek(key) is not None
 
     def tell(self, text: str, key: bytes, database: int | None = None) -> None:
         """Tell the events of one key; `text` is as a declaration has it."""

@@ -180,7 +180,7 @@ def copy(context: Context, argv: list[bytes]) -> Any:
     value = context.get(source)
     if value is None:
         return 0
-    db = context.keyspace.databases[number]
+    db = context.keyspace.database(number)
     if db.exists(target, context.now_ms) and not overwrite:
         return 0
     twin: AnyValue = value if isinstance(value, bytes) else value.copy()
@@ -204,7 +204,7 @@ def move(context: Context, argv: list[bytes]) -> Any:
     number = parse.database_number(argv[2], count)
     if number == context.database:
         raise CommandError(errors.SAME_OBJECT)
-    target = context.keyspace.databases[number]
+    target = context.keyspace.database(number)
     value = context.get(key)
     if value is None or target.exists(key, context.now_ms):
         return 0

@@ -154,7 +154,7 @@ def _take(context: Context, brought: list[bytes], later_ms: int) -> None:
         return
     for number, key, record in zip(numbers, keys, records, strict=True):
         if number.endswith(MORE_OF_IT):
-            _add(context.keyspace.databases[parse.positive(number[:-1])], key, record, context.now_ms)
+            _add(context.keyspace.database(parse.positive(number[:-1])), key, record, context.now_ms)
             continue
         database = _database(context, number)
         if not record:
@@ -173,11 +173,11 @@ def _database(context: Context, word: bytes) -> Database:
     keyspace = context.keyspace
     if word == RECEIPTS:
         return keyspace.receipts
-    if (number := parse.positive(word)) >= len(keyspace.databases):
+    if (number := parse.positive(word)) >= len(keyspace.generations):
         limit = keyspace.limit
         keyspace.set_limit(number + 1)
         keyspace.limit = limit  # commands may name as many as its leader says, which it may not have heard yet
-    return keyspace.databases[number]
+    return keyspace.database(number)
 
 
 def _note_new(context: Context, database: Database, keys: list[bytes]) -> None:

@@ -106,7 +106,7 @@ class Database:
         """Takes large values that no key has any more, to free them in slices."""
         self.segments: list[dict[bytes, AnyValue]] = [_UNUSED] * SEGMENTS
         """The value of each key, in the segment that `segment` names. Only the methods below change them. Before the
-        first key they are all one, which stays empty: most databases are never used."""
+        first key they are all one, which stays empty: a database may never get a key."""
         self.size = 0
         """How many keys there are."""
         self.places = KeyPlaces(partial(_held, self.segments))

@@ -6,7 +6,14 @@ new object with the next generation; the image's meta record names the generatio
 other generation are garbage that is dropped later. The old object is freed a slice a tick. (The design has the
 database's number as the first byte; the generation makes the two commands O(1).)
 
-Invariants: generations are unique and only grow; every replica gives the same ones, since they come from the log.
+Every number has its generation from the start, but the object is made when a command first uses it (`database`): most
+clients use database 0 only. A read makes it too, so replicas may differ in which empty databases they have made, and
+nothing that is replicated may depend on that.
+
+Invariants: generations are unique and only grow; every replica gives the same ones, since they come from the log. A
+database that is not made is empty, and the image has no key of its generation.
+
+The file is long because whatever concerns all databases of a shard at once is here, each in a few lines.
 """
 
 from __future__ import annotations
@@ -77,6 +84,13 @@ class Observer(Protocol):
         """A database is about to lose all its keys, or to get another's."""
 
 
+class Trial(Protocol):
+    """Will put back all that changes (`keyspace.trial`)."""
+
+    def on_made(self, database: Database) -> None:
+        """The keyspace has made a database for its first use."""
+
+
 class Keyspace:
     """The databases of one shard.
 
@@ -85,8 +99,8 @@ class Keyspace:
     """
 
     __slots__ = (
-        "_abandoned", "_next_generation", "_on_change", "databases", "graveyard", "has_slots", "is_on_trial",
-        "library", "limit", "observers", "ownership", "receipts", "thresholds", "waiters",
+        "_abandoned", "_next_generation", "_on_change", "databases", "generations", "graveyard", "has_slots", "library",
+        "limit", "observers", "ownership", "receipts", "thresholds", "trial", "waiters",
     )  # fmt: skip
 
     def __init__(self, database_count: int = FIRST_LIMIT) -> None:
@@ -94,7 +108,11 @@ class Keyspace:
         """Large things that nothing refers to any more, to be freed by `bury`."""
         self._abandoned: list[Database] = []
         """Databases to be freed once their flush has written them."""
-        self.databases = [Database(generation, self.graveyard) for generation in range(database_count)]
+        self.generations = list(range(database_count))
+        """The generation of each database, made or not, by number."""
+        self.databases = {0: Database(0, self.graveyard)}
+        """The databases that are made, by number and in that order; `database` finds any. Database 0 is always among
+        them, since every context begins with it selected."""
         self.receipts = Database(receipts.GENERATION, self.graveyard)
         """What writes with names were answered (see `keyspace.receipts`); no client can select it."""
         self.limit = database_count
@@ -110,8 +128,8 @@ class Keyspace:
         self.waiters = Waiters()
         self.observers: list[Observer] = []
         """Those that `observe` was told of."""
-        self.is_on_trial = False
-        """Whether all that changes will be put back (`keyspace.trial`): no observer is called, but they may leave."""
+        self.trial: Trial | None = None
+        """The trial under way: meanwhile no observer is called, but they may leave."""
         self._on_change: Callable[[Database, bytes, bool], None] | None = None
         """What every database calls just before each write: all observers, and `waiters` while there are any."""
 
@@ -146,7 +164,7 @@ class Keyspace:
         self._follow_changes()
 
     def _follow_changes(self) -> None:
-        observers = [] if self.is_on_trial else [observer.on_write for observer in self.observers]
+        observers = [] if self.trial is not None else [observer.on_write for observer in self.observers]
         if self.waiters:
             observers.append(self._touch)
 
@@ -155,47 +173,64 @@ class Keyspace:
                 observer(database, key, told)
 
         self._on_change = tell_all if len(observers) > 1 else next(iter(observers), None)
-        for database in self.databases:
+        for database in self.databases.values():
             database.on_change = self._on_change
 
     def _touch(self, database: Database, key: bytes, told: bool) -> None:
-        number = next(number for number, each in enumerate(self.databases) if each is database)
-        self.waiters.touch(number, key)
+        self.waiters.touch(self.number_of(database), key)
 
     # Whole databases.
 
     def parts(self) -> list[Database]:
-        """All that the image holds: the databases, and the receipts."""
-        return [*self.databases, self.receipts]
+        """All that the image holds: the databases that are made, and the receipts."""
+        return [*self.databases.values(), self.receipts]
+
+    def database(self, number: int) -> Database:
+        """The database of that number, which is made now if this is its first use. Raises IndexError where the log
+        has given the number no generation."""
+        database = self.databases.get(number)
+        if database is None:
+            database = self._new_database(self.generations[number])
+            # A new dict, since a caller may be walking the old one.
+            self.databases = dict(sorted([*self.databases.items(), (number, database)]))
+            if self.trial is not None:
+                self.trial.on_made(database)
+        return database
 
     def maybe_database(self, number: int) -> Database | None:
-        """The database of that number; None where the log has made none, which a node's settings may not know."""
-        return self.databases[number] if 0 <= number < len(self.databases) else None
+        """As `database`; None where the log has not allowed the number, which a node's settings may not know."""
+        return self.database(number) if 0 <= number < len(self.generations) else None
+
+    def number_of(self, database: Database) -> int:
+        """The number that a database has now."""
+        return self.generations.index(database.generation)
+
+    def _new_database(self, generation: int) -> Database:
+        database = Database(generation, self.graveyard)
+        database.on_change = self._on_change
+        return database
 
     def set_limit(self, limit: int) -> None:
         """Let commands name `limit` databases. Those beyond keep what they hold, for the day when they may be named."""
-        while len(self.databases) < limit:
-            database = Database(self._next_generation, self.graveyard)
-            database.on_change = self._on_change
+        while len(self.generations) < limit:
+            self.generations.append(self._next_generation)
             self._next_generation += 1
-            self.databases.append(database)
         self.limit = limit
 
     def flush_database(self, number: int) -> None:
         """Empty a database (FLUSHDB); O(1). One that holds nothing keeps its generation, whatever of its past this
         replica has still to write: a generation may depend on the log only."""
-        old = self.databases[number]
-        if not old.size:
+        old = self.databases.get(number)
+        if old is None or not old.size:
             return
         self._tell_of_all(number)
         if self.ownership is not None:
             self.ownership = self.ownership.after_flush()
-        fresh = Database(self._next_generation, self.graveyard)
-        fresh.on_change = self._on_change
+        fresh = self._new_database(self._next_generation)
         fresh.expired = old.expired
         fresh.changes = old.changes + old.size
         self._next_generation += 1
-        self.databases[number] = fresh
+        self.databases[number], self.generations[number] = fresh, fresh.generation
         if old.flushing is None:
             old.abandon()
         else:
@@ -203,21 +238,22 @@ class Keyspace:
 
     def flush_all(self) -> None:
         """Empty every database (FLUSHALL)."""
-        for number in range(len(self.databases)):
+        for number in self.databases:
             self.flush_database(number)
 
     def swap(self, first: int, second: int) -> None:
         """Exchange two databases (SWAPDB); O(1) but for watched keys."""
-        databases = self.databases
-        databases[first].changes += 1
+        one, other = self.database(first), self.database(second)
+        one.changes += 1
         if first == second:
             return
         self._tell_of_all(first)
         self._tell_of_all(second)
-        databases[first], databases[second] = databases[second], databases[first]
+        self.databases[first], self.generations[first] = other, other.generation
+        self.databases[second], self.generations[second] = one, one.generation
 
     def _tell_of_all(self, number: int) -> None:
-        for observer in [] if self.is_on_trial else self.observers:
+        for observer in [] if self.trial is not None else self.observers:
             observer.on_replace(number)
         self.waiters.touch_database(number)
 
@@ -242,7 +278,7 @@ class Keyspace:
 
     def changes(self) -> int:
         """Changes since the last flush began (INFO's rdb_changes_since_last_save)."""
-        return sum(database.changes for database in self.databases)
+        return sum(database.changes for database in self.databases.values())
 
     def dirty_keys(self) -> int:
         """Keys changed since the last flush began."""
@@ -250,7 +286,7 @@ class Keyspace:
 
     def meta(self) -> KeyspaceMeta:
         """What the image must record beside the keys."""
-        generations = [database.generation for database in self.databases]
+        generations = self.generations.copy()
         waiters = self.waiters.replicated()
         return KeyspaceMeta(
             generations, self._next_generation, self.limit, waiters, self.thresholds, self.library, self.has_slots,
@@ -278,9 +314,10 @@ class Keyspace:
         keyspace.library = meta.library
         keyspace.has_slots = meta.has_slots
         keyspace.ownership = meta.ownership
-        keyspace.databases = [Database(generation, keyspace.graveyard) for generation in meta.generations]
-        by_prefix = {prefix_of(part.generation, has_slots=meta.has_slots): part for part in keyspace.parts()}
-        if len(by_prefix) <= len(meta.generations):
+        keyspace.generations = meta.generations.copy()
+        keyspace.databases = {0: Database(meta.generations[0], keyspace.graveyard)}
+        numbers, of_receipts = meta.numbers(), prefix_of(receipts.GENERATION, has_slots=meta.has_slots)
+        if len(numbers) < len(meta.generations) or of_receipts in numbers:
             raise DamagedDataError("two databases of the image have one generation")
         for waiter in meta.waiters:
             keyspace.waiters.add(waiter)
@@ -300,8 +337,10 @@ class Keyspace:
                     progress(loaded)
 
         for prefix, group in groupby(records, key=lambda record: record[0][:4]):
-            if prefix in by_prefix:
-                by_prefix[prefix].load(decoded(group), by_slot=meta.has_slots)
+            if prefix in numbers:
+                keyspace.database(numbers[prefix]).load(decoded(group), by_slot=meta.has_slots)
+            elif prefix == of_receipts:
+                keyspace.receipts.load(decoded(group), by_slot=meta.has_slots)
             elif on_garbage is not None:
                 on_garbage(int.from_bytes(prefix, "big"))
         keyspace._follow_changes()
@@ -355,7 +394,7 @@ class Keyspace:
     def has_unsettled(self) -> bool:
         """Whether there are keys whose place in the order is still to be found (see `keyspace.key_order`), or more
         values to be counted than are counted at once."""
-        for database in self.databases:  # asked twice a tick; a generator would cost twice as much
+        for database in self.databases.values():  # asked twice a tick; a generator would cost twice as much
             if database.order.runs or len(database.footprint.uncounted) > COUNTED_AT_ONCE:
                 return True
         return bool(self.receipts.order.runs)
@@ -368,7 +407,7 @@ class Keyspace:
                 if not database.places.settle(keys):
                     database.order.settle(keys)
                 return
-        for database in self.databases:
+        for database in self.databases.values():
             if len(database.footprint.uncounted) > COUNTED_AT_ONCE:
                 database.footprint.count(keys, database.peek)
                 return
@@ -383,14 +422,14 @@ class Keyspace:
     def memory_bytes(self) -> int:
         """Bytes that the keys take, estimated (see `keyspace.sizes`)."""
         found = self.receipts.memory_bytes() if self.receipts.size else 0
-        for database in self.databases:  # asked twice a tick; a generator would cost twice as much
+        for database in self.databases.values():  # asked twice a tick; a generator would cost twice as much
             if database.size:
                 found += database.memory_bytes()
         return found
 
     def places_bytes(self) -> int:
         """The part of `memory_bytes` that the indexes of keys take, without the keys and values themselves."""
-        return sum(database.places_bytes() for database in self.databases if database.size)
+        return sum(database.places_bytes() for database in self.databases.values() if database.size)
 
     def unwritten_bytes(self) -> int:
         """What it takes to know which keys the image lacks, those of a flush under way included; 0 where it has all."""
@@ -408,9 +447,9 @@ class Keyspace:
     def statistics(self) -> dict[str, int]:
         """Counts for INFO."""
         return {
-            "keys": sum(len(database) for database in self.databases),
-            "expires": sum(len(database.deadlines) for database in self.databases),
-            "expired": sum(database.expired for database in self.databases),
+            "keys": sum(len(database) for database in self.databases.values()),
+            "expires": sum(len(database.deadlines) for database in self.databases.values()),
+            "expired": sum(database.expired for database in self.databases.values()),
             "dirty_keys": self.dirty_keys(),
             "graveyard": len(self.graveyard),
         }
@@ -418,12 +457,15 @@ class Keyspace:
     def reset_statistics(self) -> None:
         """Count anew what has expired and what was freed."""
         self.graveyard.freed_objects = 0
-        for database in self.databases:
+        for database in self.databases.values():
             database.expired = 0
 
     def check(self) -> None:
         """Assert the invariants of every database."""
-        generations = [database.generation for database in self.databases]
+        generations = self.generations
+        assert next(iter(self.databases)) == 0
+        assert list(self.databases) == sorted(self.databases)
+        assert all(database.generation == generations[number] for number, database in self.databases.items())
         assert len(set(generations)) == len(generations)
         assert max(generations) < self._next_generation
         for database in self.parts():

@@ -7,7 +7,8 @@ and its deadline, once. A value that may be changed in place is copied then, or 
 (`values.noted`).
 
 While a trial lasts, nobody hears of it: not the clients that watch keys, nor the flush, nor the graveyard. Those who
-wait for elements are a copy, since a trial may serve them.
+wait for elements are a copy, since a trial may serve them. A database that the trial is the first to use joins it when
+it is made, and is dropped at its end.
 
 Invariant: after `undo` the keyspace has the same keys, values, deadlines, databases, waiters and counts as before, and
 the same keys are dirty. (What a changed collection takes in memory is found out again.)
@@ -119,6 +120,7 @@ class KeyspaceTrial:
     __slots__ = (
         "_abandoned",
         "_databases",
+        "_generations",
         "_graveyard",
         "_keyspace",
         "_library",
@@ -149,42 +151,49 @@ class KeyspaceTrial:
         self._unexecuted: set[Place] = set()
         self._keyspace = keyspace
         self._was_reshaped = False
-        self._databases = keyspace.databases.copy()
+        self._databases, self._generations = keyspace.databases, keyspace.generations.copy()
+        keyspace.databases = keyspace.databases.copy()
         self._limit, self._thresholds, self._library = keyspace.limit, keyspace.thresholds, keyspace.library
         self._ownership = keyspace.ownership
         self._next_generation, self._abandoned = keyspace._next_generation, keyspace._abandoned
         self._graveyard, self._waiters = keyspace.graveyard, keyspace.waiters
         keyspace.graveyard, keyspace._abandoned = self.graveyard, []
-        keyspace.is_on_trial = True
+        keyspace.trial = self
         keyspace.adopt_waiters(self._waiters.copy())
-        self._parts = [DatabaseTrial(database, self) for database in keyspace.parts()]
+        self._parts = {database.generation: DatabaseTrial(database, self) for database in keyspace.parts()}
+        """By generation, which a database keeps when it is exchanged."""
+
+    def on_made(self, database: Database) -> None:
+        """The trial is the first to use a database."""
+        self._parts[database.generation] = DatabaseTrial(database, self)
 
     @property
     def is_reshaped(self) -> bool:
         """Whether databases were emptied or exchanged: what is done in a new one is not told."""
-        return self._keyspace.databases != self._databases
+        return self._keyspace.generations != self._generations
 
     def has_touched(self, place: Place) -> bool:
         """Whether a key may have been changed so far, or was at all if the trial is over. What emptied or exchanged
         databases may have changed any."""
         number, key = place
-        if self._was_reshaped or self.is_reshaped or number >= len(self._databases):
+        if self._was_reshaped or self.is_reshaped or number >= len(self._generations):
             return True
         self._unexecuted.update(self.unexecuted)
-        return key in self._parts[number].saved or place in self._unexecuted
+        part = self._parts.get(self._generations[number])
+        return (part is not None and key in part.saved) or place in self._unexecuted
 
     def undo(self) -> None:
         """Put everything back."""
         self._was_reshaped = self.is_reshaped
         keyspace = self._keyspace
-        keyspace.databases[:] = self._databases
+        keyspace.databases, keyspace.generations[:] = self._databases, self._generations
         for value, copy in self.originals.values():
             if value is copy:
                 noted.undo(value)
-        for part in self._parts:
+        for part in self._parts.values():
             part.undo()
         keyspace.limit, keyspace.thresholds, keyspace.library = self._limit, self._thresholds, self._library
         keyspace.ownership = self._ownership
         keyspace._next_generation, keyspace._abandoned = self._next_generation, self._abandoned
-        keyspace.graveyard, keyspace.is_on_trial = self._graveyard, False
+        keyspace.graveyard, keyspace.trial = self._graveyard, None
         keyspace.adopt_waiters(self._waiters)

@@ -20,7 +20,7 @@ What this leaves out: which keys a command uses (`shard.executor`), and which ar
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from random import Random
 
 from redraft.keyspace.database import HASH_SHIFT, SEGMENT_MASK, SEGMENTS, Database
@@ -206,7 +206,7 @@ class KeyspaceUses:
         read, self._read = self._read, {}
         return read
 
-    def keep(self, databases: list[Database]) -> None:
+    def keep(self, databases: Collection[Database]) -> None:
         """Forget all databases but these, and mark some of the keys that were there before."""
         for database in databases:
             if database.size:

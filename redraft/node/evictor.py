@@ -139,14 +139,14 @@ class Evictor:
             return 0
         if not policy.startswith("volatile"):
             return self._held_bytes()
-        return self._mean_bytes() * sum(len(database.deadlines) for database in self._host.shard.keyspace.databases)
+        return self._mean_bytes() * sum(len(each.deadlines) for each in self._host.shard.keyspace.databases.values())
 
     def _held_bytes(self) -> int:
         """What the keys take, receipts left out: those stay until their time is over."""
-        return sum(database.memory_bytes() for database in self._host.shard.keyspace.databases if database.size)
+        return sum(each.memory_bytes() for each in self._host.shard.keyspace.databases.values() if each.size)
 
     def _mean_bytes(self) -> int:
-        keys = sum(database.size for database in self._host.shard.keyspace.databases)
+        keys = sum(database.size for database in self._host.shard.keyspace.databases.values())
         return max(1, self._held_bytes() // max(1, keys))
 
     def is_behind(self) -> bool:
@@ -164,7 +164,7 @@ class Evictor:
         host = self._host
         if self._uses is not None:
             self._uses.now_ms = host.steady_ms
-            self._uses.keep(host.shard.keyspace.databases)
+            self._uses.keep(host.shard.keyspace.databases.values())
         if not host.settings.maxmemory and not self._leaving:
             return
         self._look_after_leaving()
@@ -242,13 +242,13 @@ class Evictor:
     def _choose(self, wanted_bytes: int, mean_bytes: int, gone: set[Place]) -> dict[Place, int]:
         """Choose the keys that go next, and say how many bytes each takes, up to what is wanted; none if there is no
         candidate. They are added to `gone`. A key takes `mean_bytes` on average."""
-        databases = self._host.shard.keyspace.databases
+        keyspace = self._host.shard.keyspace
         count = min(CHOSEN_AT_ONCE, 1 + wanted_bytes // mean_bytes)
         chosen: dict[Place, int] = {}
         left = wanted_bytes
-        of_places = [each.places_bytes() // max(1, each.size) for each in databases]
+        of_places = {number: each.places_bytes() // max(1, each.size) for number, each in keyspace.databases.items()}
         for place in self._in_order(count, gone):
-            value = databases[place[0]].peek(place[1])
+            value = keyspace.database(place[0]).peek(place[1])
             chosen[place] = 0 if value is None else content_bytes(place[1], value) + of_places[place[0]]
             left -= chosen[place]
             if left <= 0 or len(chosen) == count:
@@ -263,7 +263,7 @@ class Evictor:
             yield from self._by_deadline(gone)
             return
         self._draw(count, gone)
-        pool, databases = self._pool, self._host.shard.keyspace.databases
+        pool, keyspace = self._pool, self._host.shard.keyspace
         in_order = sorted(pool.items(), key=itemgetter(1))
         for place, _ in in_order[count + POOL_KEYS :]:
             del pool[place]
@@ -271,7 +271,7 @@ class Evictor:
             number, key = place
             del pool[place]
             used_since = self._order(number, key) > order
-            if place not in gone and databases[number].peek(key) is not None and not used_since:
+            if place not in gone and keyspace.database(number).peek(key) is not None and not used_since:
                 yield place
 
     def _by_deadline(self, gone: set[Place]) -> Iterator[Place]:
@@ -279,7 +279,7 @@ class Evictor:
             return ((deadline, number, key) for deadline, key in database.due)
 
         databases = self._host.shard.keyspace.databases
-        parts = [deadlines(number, database) for number, database in enumerate(databases) if database.deadlines]
+        parts = [deadlines(number, database) for number, database in databases.items() if database.deadlines]
         for _, number, key in islice(merge(*parts), len(gone) + CHOSEN_AT_ONCE):
             if (number, key) not in gone:
                 yield number, key
@@ -289,7 +289,7 @@ class Evictor:
         host = self._host
         random, wanted = host.random, count * host.settings.maxmemory_samples
         is_volatile = host.settings.maxmemory_policy.startswith("volatile")
-        for number, database in enumerate(host.shard.keyspace.databases):
+        for number, database in host.shard.keyspace.databases.items():
             if not (database.deadlines if is_volatile else database.size):
                 continue
             if is_volatile:
@@ -310,7 +310,7 @@ class Evictor:
     def _order(self, number: int, key: bytes) -> int:
         if self._uses is None or self._host.settings.maxmemory_policy.endswith("random"):
             return 0
-        return self._uses.of(self._host.shard.keyspace.databases[number]).order(key, self._uses.now_ms)
+        return self._uses.of(self._host.shard.keyspace.database(number)).order(key, self._uses.now_ms)
 
     # What others have read.
 

@@ -146,8 +146,7 @@ class Carrier:
     def on_write(self, database: Database, key: bytes, told: bool) -> None:
         """A key is about to change."""
         if key_slot(key) in self._slots:
-            databases = self._keyspace.databases
-            self._changed[b"%d" % next(n for n, each in enumerate(databases) if each is database), key] = None
+            self._changed[b"%d" % self._keyspace.number_of(database), key] = None
 
     def on_replace(self, number: int) -> None:
         """A database is about to lose all its keys."""
@@ -356,7 +355,7 @@ class Carrier:
 
     def _all(self) -> Iterator[tuple[bytes, bytes]]:
         """All keys of the slots."""
-        numbered = [(b"%d" % number, database) for number, database in enumerate(self._keyspace.databases)]
+        numbered = [(b"%d" % number, database) for number, database in self._keyspace.databases.items()]
         numbered.append((RECEIPTS, self._keyspace.receipts))
         sized = [(number, database, database.size) for number, database in numbered if database.size]
         slots, before, whole = sorted(self._slots), 0, sum(size for *_, size in sized)
@@ -378,7 +377,7 @@ class Carrier:
     def _take_due(self) -> Iterator[tuple[bytes, bytes]]:
         """Keys whose time is over at the seal, and that are still there: by the destination's clock it may not be."""
         now_ms = self._side.shard.applied.time_ms
-        for number, database in enumerate(self._keyspace.databases):
+        for number, database in self._keyspace.databases.items():
             for _, key in database.due.irange(None, (now_ms + 1, b"")):
                 if key_slot(key) in self._slots:
                     yield b"%d" % number, key

@@ -49,7 +49,7 @@ def _records(
     keyspace: Keyspace, place: Place, changed: Collection[Place], now_ms: int, divides: bool
 ) -> Iterable[tuple[bytes, bytes, bytes]]:
     number, key = place
-    database = keyspace.receipts if number == RECEIPTS else keyspace.databases[int(number)]
+    database = keyspace.receipts if number == RECEIPTS else keyspace.database(int(number))
     value, deadline_ms = database.peek(key), database.deadlines.get(key)
     if value is None or (deadline_ms is not None and deadline_ms <= now_ms):
         return ((number, key, b""),)

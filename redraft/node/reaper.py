@@ -90,7 +90,9 @@ class Reaper:
             return
         self._looked_ms = node.steady_ms
         clock_ms = node.shard.present.clock_ms
-        for number, database in enumerate(node.shard.keyspace.databases):
+        databases = node.shard.keyspace.databases
+        self._behind.intersection_update(databases)  # a keyspace that was read anew has not made the empty ones
+        for number, database in databases.items():
             if self._is_under_way(number):
                 continue
             # Receipts go with any database's keys.
@@ -113,7 +115,7 @@ class Reaper:
         removed, and the entry only advances the time."""
         node = self._node
         self._measure()
-        database = node.shard.keyspace.databases[number]
+        database = node.shard.keyspace.database(number)
         due, held = database.count_due(node.shard.present.clock_ms), len(database.deadlines)
         come = held - self._held.get(number, held)
         count = 0 if node.pause.in_force else min(max(due, FEW_KEYS), max(self._most_keys, come + come // 4))

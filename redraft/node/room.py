@@ -129,7 +129,7 @@ class Room:
         """What was seen of this shard last."""
         if self._seen is None:
             keyspace = self._host.shard.keyspace
-            keys = sum(map(len, keyspace.databases))
+            keys = sum(map(len, keyspace.databases.values()))
             self._seen = Seen(keyspace.memory_bytes(), self._host.evictable_bytes(), keys)
         return self._seen
 

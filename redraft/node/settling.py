@@ -102,7 +102,7 @@ class Settling:
     def _count(self, group: GroupId, slots: SlotRanges) -> int:
         """How many keys a shard has in some slots."""
         (keyspace,) = (side.shard.keyspace for side in self._node.sides if side.shard.group == group)
-        counts = [each.count_by_slot(*pair) for each in keyspace.databases if each.size for pair in slots]
+        counts = [each.count_by_slot(*pair) for each in keyspace.databases.values() if each.size for pair in slots]
         return sum(sum(count.values()) for count in counts)
 
     def _steps(self) -> Steps:

@@ -64,7 +64,7 @@ def figures_of(side: Side, slots: int) -> tuple[float, ...]:
     shard = side.shard
     raft, keyspace = shard.raft, shard.keyspace
     keys = volatile = size_bytes = expired = 0
-    for database in keyspace.databases:
+    for database in keyspace.databases.values():
         expired += database.expired
         if database.size:
             keys += database.size

@@ -175,7 +175,7 @@ class Watches:
         if session.watch_suspect is not None and not session.watch_suspect.applied:
             return True
         for database, key in session.watched:
-            db = self._keyspace.databases[database]
+            db = self._keyspace.database(database)
             if db.peek(key) is None:
                 continue
             watch = self.watchers[database, key][session]
@@ -190,7 +190,7 @@ class Watches:
         """The earliest deadline of the session's watched keys that exist now; NEVER_MS if none expires."""
         found = NEVER_MS
         for database, key in session.watched:
-            db = self._keyspace.databases[database]
+            db = self._keyspace.database(database)
             if (deadline_ms := db.deadline(key)) is not None and deadline_ms > now_ms:
                 found = min(found, deadline_ms)
         return found
@@ -198,18 +198,17 @@ class Watches:
     def on_write(self, database: Database, key: bytes, told: bool) -> None:
         """A key is about to change."""
         if told:
-            number = next(n for n, each in enumerate(self._keyspace.databases) if each is database)
-            self._spoil(number, key)
+            self._spoil(self._keyspace.number_of(database), key)
 
     def on_replace(self, number: int) -> None:
         """All keys of a database are about to change."""
-        database = self._keyspace.databases[number]
+        database = self._keyspace.database(number)
         for place in self.watchers:
             if place[0] == number and database.peek(place[1]) is not None:
                 self._spoil(*place)
 
     def _spoil(self, number: int, key: bytes) -> None:
-        database = self._keyspace.databases[number]
+        database = self._keyspace.database(number)
         for session, watch in self.watchers.get((number, key), {}).items():
             came_with_deadline = watch.generation != database.generation and database.deadline(key) is not None
             if watch.key is Key.DUE or (watch.key is Key.PLAIN and came_with_deadline):

@@ -157,14 +157,16 @@ class Executor:
     def _run(
         self, context: Context, command: Command, argvs: list[list[bytes]], database: int, takers: Takers
     ) -> list[Reply]:
-        databases = self.keyspace.databases
-        if database >= len(databases):
-            if not command.internal:
-                context.waiter_token = None
-                return self._refuse(command, argvs)
-            database = 0  # it is of no database; only REAP is, and does no harm
+        try:
+            context.db = self.keyspace.databases[database]
+        except KeyError:  # this is its first use, or there is no such database
+            if self.keyspace.maybe_database(database) is None:
+                if not command.internal:
+                    context.waiter_token = None
+                    return self._refuse(command, argvs)
+                database = 0  # it is of no database; only REAP is, and does no harm
+            context.db = self.keyspace.databases[database]
         context.database = database
-        context.db = databases[database]
         handler, run = command.handler, command.run
         if self.witness is not None and (watched := self.witness.maybe_handler(command)) is not None:
             handler, run = watched, None

@@ -67,10 +67,9 @@ class Present:
         """Whether reads ask for a key that is due by the leader's clock and not by the state's: an entry must come
         first."""
         context = self._context
-        databases = context.keyspace.databases
-        if database >= len(databases):
+        db = context.keyspace.databases.get(database)
+        if db is None:
             return False
-        db = databases[database]
         deadlines = db.deadlines
         if not deadlines or not db.falls_due(context.now_ms, context.clock_ms):
             return False

@@ -354,7 +354,7 @@ class Shard:
 
     def _falls_due(self) -> bool:
         """Whether there is a key that is due by the time of the next entry, and not yet by the state's."""
-        return any(each.falls_due(self.applied.time_ms, self._time_ms) for each in self.keyspace.databases)
+        return any(each.falls_due(self.applied.time_ms, self._time_ms) for each in self.keyspace.databases.values())
 
     def apply_committed(self, ready: Ready) -> list[Outcome]:
         """Execute the committed entries of a Ready, in log order; the batches that were waiting for them."""

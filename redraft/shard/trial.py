@@ -391,7 +391,7 @@ class Trial:
             self.catch_up()
         context = self._executor.read_context
         context.database = self.database
-        context.db = self._earnest.keyspace.databases[self.database]
+        context.db = self._earnest.keyspace.database(self.database)
         try:
             reply = command.handler(context, argv)  # type: ignore[misc]
         except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
@@ -406,7 +406,7 @@ class Trial:
         context, undo, database = self._context, self._undo, self.database
         touches, draws = undo.touches, context.draws
         context.database = database
-        context.db = self._earnest.keyspace.databases[database]
+        context.db = self._earnest.keyspace.database(database)
         try:
             reply = command.handler(context, argv)  # type: ignore[misc]
         except Exception as error:  # noqa: BLE001 - see the module `shard.executor`

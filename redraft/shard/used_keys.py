@@ -27,6 +27,6 @@ def note(uses: KeyspaceUses, context: Context, command: Command, argvs: list[lis
         return
     uses.of(context.db).note(keys, uses.now_ms)
     if REACHES_OTHERS in command.traits:
-        for database in context.keyspace.databases:
+        for database in context.keyspace.databases.values():
             if database.size and database is not context.db:
                 uses.of(database).note(keys, uses.now_ms)

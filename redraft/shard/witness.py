@@ -63,7 +63,7 @@ class Witness:
     def _writing(self, command: Command, handler: Handler, finds: Finder) -> Handler:
         def execute(context: Context, argv: list[bytes]) -> Any:
             missed = _missed(context, finds(argv))
-            call = self._call = context.call = Call(self._keyspace.databases, context.database, argv)
+            call = self._call = context.call = Call(self._keyspace, context.database, argv)
             self._now_ms = context.now_ms
             try:
                 reply = handler(context, argv)
@@ -99,7 +99,7 @@ class Witness:
         call = self._call
         if call is None:
             return
-        number = next(number for number, each in enumerate(self._keyspace.databases) if each is database)
+        number = self._keyspace.number_of(database)
         place = number, key
         if place not in call.touched:
             if database.peek(key) is not None:

@@ -10,6 +10,7 @@ from redraft.errors import DamagedDataError
 from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
 from redraft.values import codec
+from support.databases import by_number
 
 
 class FrozenBag:
@@ -108,7 +109,7 @@ def image() -> DictImage:
 def contents(keyspace: Keyspace) -> list[dict[bytes, bytes]]:
     """All that a keyspace holds, deadlines included: by database and key, as records."""
     out = []
-    for database in keyspace.databases:
+    for database in by_number(keyspace):
         records = {}
         for key in database.keys_from(b""):
             value = database.get(key, now_ms=-1)

@@ -40,7 +40,7 @@ def flush_all(keyspace: Keyspace, image: Any) -> None:
 
 def test_what_is_flushed_is_what_is_loaded(image: Any, bag_type: Any, contents: Contents) -> None:
     keyspace = Keyspace(2)
-    first, second = keyspace.databases
+    first, second = keyspace.database(0), keyspace.database(1)
     first.put(b"bytes", b"1")
     first.put(b"raw", bytearray(b"2"))
     first.put(b"bag", bag_type([b"x", b"y"]))
@@ -187,7 +187,7 @@ def test_a_collection_changed_while_its_pieces_are_written_is_written_as_it_was(
 def test_emptying_a_database_during_a_flush_does_not_empty_the_flush(image: Any, contents: Contents) -> None:
     keyspace = Keyspace(2)
     for number in range(200):
-        keyspace.databases[number % 2].put(b"%d" % number, bytearray(b"old"))
+        keyspace.database(number % 2).put(b"%d" % number, bytearray(b"old"))
     before, meta = contents(keyspace), keyspace.meta()
     flush = keyspace.begin_flush(image)
     flush.step(20)
@@ -202,11 +202,11 @@ def test_emptying_a_database_during_a_flush_does_not_empty_the_flush(image: Any,
 
 def test_databases_are_written_in_the_order_of_their_generations_after_a_swap(image: Any, contents: Contents) -> None:
     keyspace = Keyspace(3)
-    for number, database in enumerate(keyspace.databases):
+    for number, database in enumerate(map(keyspace.database, range(keyspace.limit))):
         database.put(b"%d" % number, b"")
     keyspace.swap(0, 2)
     keyspace.flush_database(1)
-    keyspace.databases[1].put(b"new", b"")
+    keyspace.database(1).put(b"new", b"")
     flush_all(keyspace, image)
     assert contents(Keyspace.load(keyspace.meta(), image.items())) == contents(keyspace)
 
@@ -236,7 +236,7 @@ def test_the_keys_of_a_range_of_slots_stand_together(image: Any) -> None:
     keyspace = Keyspace(2)
     keyspace.has_slots = True
     for number in range(1000):
-        keyspace.databases[number % 2].put(b"%d" % number, b"")
+        keyspace.database(number % 2).put(b"%d" % number, b"")
     flush_all(keyspace, image)
     found = [(image_key[:4], slot_of(image_key), key_of(image_key, has_slots=True)) for image_key, _ in image.items()]
     assert found == sorted(found)
@@ -311,7 +311,7 @@ class Life:
 
     def command(self) -> None:
         rng, keyspace = self.rng, self.keyspace
-        database = rng.choice(keyspace.databases)
+        database = keyspace.database(rng.randrange(keyspace.limit))
         key = b"%d" % rng.randrange(self.KEYS)
         match rng.randrange(27):
             case 0:

@@ -11,19 +11,20 @@ from redraft.errors import DamagedDataError
 from redraft.keyspace.graveyard import LARGE_MEMBERS
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
 from redraft.values import codec
+from support.databases import by_number
 from support.observer import Observer
 
 
 def keyspace_of(*databases: dict[bytes, bytes]) -> Keyspace:
     keyspace = Keyspace(len(databases))
-    for database, values in zip(keyspace.databases, databases, strict=True):
+    for number, values in enumerate(databases):
         for key, value in values.items():
-            database.put(key, value)
+            keyspace.database(number).put(key, value)
     return keyspace
 
 
 def keys(keyspace: Keyspace) -> list[list[bytes]]:
-    return [list(database.keys_from(b"")) for database in keyspace.databases]
+    return [list(database.keys_from(b"")) for database in by_number(keyspace)]
 
 
 def record(generation: int, key: bytes, value: bytes, deadline_ms: int | None = None) -> tuple[bytes, bytes]:
@@ -65,7 +66,7 @@ def test_an_emptied_database_gets_a_generation_that_was_never_used() -> None:
         new = keyspace.meta().generations[round_ % 2]
         assert new not in used
         used.add(new)
-        keyspace.databases[round_ % 2].put(b"a", b"again")
+        keyspace.database(round_ % 2).put(b"a", b"again")
     keyspace.check()
 
 
@@ -139,8 +140,8 @@ def test_loaded_records_are_the_keys_of_the_databases_that_have_their_generation
     records = [record(2, b"a", b"1"), record(2, b"b", b"2", 77), record(5, b"", b"empty key"), record(5, b"a", b"")]
     keyspace = Keyspace.load(meta, records)
     assert keys(keyspace) == [[b"", b"a"], [b"a", b"b"]]
-    assert keyspace.databases[1].get(b"b", now_ms=76) == b"2"
-    assert keyspace.databases[1].get(b"b", now_ms=77) is None
+    assert keyspace.database(1).get(b"b", now_ms=76) == b"2"
+    assert keyspace.database(1).get(b"b", now_ms=77) is None
     assert keyspace.meta() == meta
     keyspace.check()
 
@@ -265,7 +266,7 @@ def test_burying_nothing_does_nothing() -> None:
 
 def test_statistics_count_keys_deadlines_and_dirty_keys_of_all_databases() -> None:
     keyspace = keyspace_of({b"a": b"1", b"b": b"2"}, {b"c": b"3"})
-    keyspace.databases[1].set_deadline(b"c", 10)
+    keyspace.database(1).set_deadline(b"c", 10)
     keyspace.databases[0].delete(b"b")
     statistics = keyspace.statistics()
     assert {name: statistics[name] for name in ("keys", "expires", "dirty_keys", "graveyard")} == {

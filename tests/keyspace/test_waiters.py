@@ -45,12 +45,12 @@ def test_only_keys_that_are_waited_for_are_touched() -> None:
         keyspace.databases[0].put(key, b"2")
     assert keyspace.waiters.take_touched() == [(0, b"a"), (0, b"b")]
     assert keyspace.waiters.take_touched() == []
-    keyspace.databases[1].put(b"b", b"2")
+    keyspace.database(1).put(b"b", b"2")
     assert keyspace.waiters.take_touched() == []
     keyspace.swap(0, 1)
     assert keyspace.waiters.take_touched() == [(0, b"b"), (0, b"a"), (1, b"a")]
     keyspace.flush_all()
-    keyspace.databases[1].put(b"a", b"3")
+    keyspace.database(1).put(b"a", b"3")
     assert keyspace.waiters.take_touched()[-1] == (1, b"a"), "a database that was emptied still tells"
     keyspace.check()
 
@@ -74,9 +74,9 @@ def test_a_keyspace_without_waiters_tells_nobody() -> None:
     keyspace = Keyspace(2)
     assert keyspace.databases[0].on_change is None
     keyspace.add_waiter(waiter(1, b"a"))
-    assert keyspace.databases[1].on_change is not None
+    assert keyspace.database(1).on_change is not None
     keyspace.remove_waiter(1)
-    assert [database.on_change for database in keyspace.databases] == [None, None]
+    assert [database.on_change for database in keyspace.databases.values()] == [None, None]
 
 
 def test_observers_and_waiters_are_all_told() -> None:
@@ -102,7 +102,7 @@ def test_an_image_keeps_the_waiters_that_belong_to_the_state() -> None:
         keyspace.add_waiter(each)
     loaded = Keyspace.load(keyspace.meta(), [])
     assert loaded.waiters.replicated() == [first, second]
-    loaded.databases[1].put(b"a", b"1")
+    loaded.database(1).put(b"a", b"1")
     assert loaded.waiters.take_touched() == [(1, b"a")]
     loaded.check()
 

@@ -231,7 +231,7 @@ def test_a_transaction_acts_on_its_own_session_and_node_and_on_the_databases_tha
     assert (session.name, session.database, session.protocol, session.reads_stale) == (b"me", 0, 3, True)
     assert [world.node.settings.slowlog_max_len for world in fleet.worlds.values()] == [128, 7, 128]
     keyspace = fleet[1].node.shard.keyspace
-    assert [keyspace.databases[number].peek(b"k") for number in range(3)] == [b"0", bytearray(b"1x"), None]
+    assert [keyspace.database(number).peek(b"k") for number in range(3)] == [b"0", bytearray(b"1x"), None]
 
 
 def test_a_client_that_wants_no_replies_gets_none_from_a_transaction(fleet: Fleet) -> None:

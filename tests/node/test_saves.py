@@ -120,7 +120,7 @@ def test_a_flush_is_of_one_instant_though_writes_go_on(world: World, client: Cli
     assert {key: keyspace.databases[0].get(key, 0) for key in keyspace.databases[0].keys_from(b"")} == {
         b"key%d" % number: b"%d" % number for number in range(2000)
     }
-    assert len(keyspace.databases[1]) == 500
+    assert len(keyspace.database(1)) == 500
 
 
 def test_a_start_after_a_flush_replays_only_what_came_after_it(world: World, client: Client) -> None:

@@ -222,7 +222,7 @@ def test_a_logged_write_to_a_database_that_is_not_there_does_nothing_and_is_answ
         bench.executor.apply_logged(HEADER, [LoggedRun(number, [[b"SET", b"a", b"1"]] * 2)])
         (set_,), (get,), ((length,),) = bench.executor.apply_batch(batch, HEADER)
         assert [str(set_), str(get), length] == ["ERR DB index is out of range"] * 2 + [0]
-    assert not any(len(database) for database in bench.keyspace.databases)
+    assert not any(len(database) for database in bench.keyspace.databases.values())
 
 
 def test_a_run_that_fails_unexpectedly_is_answered_as_each_of_its_commands_would_be(bench: Bench) -> None:

@@ -21,6 +21,7 @@ from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
 from redraft.rdb import payload
 from redraft.shard.shard import FlushPoint, Outcome
+from support.databases import by_number
 from support.member import Member, state
 from support.tries import tries
 
@@ -108,7 +109,7 @@ def everything(keyspace: Keyspace) -> Any:
             for key in database.keys_from(b"")
             if (value := database.peek(key)) is not None
         ]
-        for database in keyspace.databases
+        for database in by_number(keyspace)
     ]
     return state(keyspace), dumps, keyspace.waiters.replicated()
 

@@ -34,7 +34,7 @@ def counts(keyspace: Keyspace) -> Any:
     """What a trial must leave as it was beside the keys."""
     return [
         (each.generation, each.changes, each.expired, each.dirty.copy(), each.dirty_strings.copy(), each.size)
-        for each in keyspace.databases
+        for each in keyspace.databases.values()
     ]
 
 

@@ -503,7 +503,7 @@ class Invariants:
     def _require_own_keys(machine: Machine, shard: Shard) -> None:
         """A shard has no key of another one's slots."""
         slots = slots_of(machine, shard) | shard.keyspace.hidden()
-        for database in shard.keyspace.databases:
+        for database in shard.keyspace.databases.values():
             for key in database.keys_from(b""):
                 require(key_slot(key) in slots, f"node {machine.id}: shard {shard.group} has another one's key {key!r}")
 

@@ -10,8 +10,8 @@ OF_MOVES = (
          "if coming is None:"),
     ), shards=3, only="move"),
     Mutation("changes-not-brought", "what is changed while keys are copied stays behind", (
-        ("node/move_carrier.py", "        if key_slot(key) in self._slots:\n            databases =",
-         "        if False:\n            databases ="),
+        ("node/move_carrier.py", "        if key_slot(key) in self._slots:\n            self._changed[b",
+         "        if False:\n            self._changed[b"),
     ), shards=3, only="move"),
     Mutation("open-while-sealed", "commands are taken for slots whose seal is on its way", (
         ("node/move_carrier.py", "self._side.shard.closed |= self._slots", "pass"),

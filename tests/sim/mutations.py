@@ -173,8 +173,8 @@ MUTATIONS = (
          "        self._touched.update(dict.fromkeys(place for place in self.by_place if place[0] == database))\n"),
     ), only="history"),
     Mutation("generation-by-history", "FLUSHDB of an empty database looks at what this replica has still to write", (
-        ("keyspace/keyspace.py", "        if not old.size:\n",
-         "        if not old.size and not old.dirty and not old.dirty_strings:\n"),
+        ("keyspace/keyspace.py", "        if old is None or not old.size:\n",
+         "        if old is None or not (old.size or old.dirty or old.dirty_strings):\n"),
     ), only="history"),
     Mutation("waits-not-ended", "a new leader does not end the waits that were begun under earlier ones", (
         ("node/blocking.py", "if not shard.raft.is_alone or shard.keyspace.waiters.replicated():", "if False:"),
@@ -295,7 +295,7 @@ MUTATIONS = (
         ("node/families/once.py", "    if receipt is not None:\n", "    if False:\n"),
     )),
     Mutation("image-without-receipts", "an image, and a snapshot, forgets which writes with names were done", (
-        ("keyspace/keyspace.py", "return Flush(parts, writer, ", "return Flush(self.databases, writer, "),
+        ("keyspace/keyspace.py", "return Flush(parts, writer, ", "return Flush(parts[:-1], writer, "),
     )),
     Mutation("receipts-too-short", "a write with a name is forgotten after a tenth of a second", (
         ("node/families/once.py", "scripts.settings.once_window * 1000", "100"),

@@ -34,7 +34,7 @@ def digest_of(machine: Machine, group: GroupId = FIRST_SHARD_GROUP) -> str:
     keyspace = shard.keyspace
     meta = msgspec.msgpack.encode((replicated_meta(keyspace), shard.applied.time_ms))
     whole = blake2b(meta, digest_size=16)
-    for number, database in enumerate(keyspace.parts()):
+    for number, database in [*keyspace.databases.items(), (len(keyspace.generations), keyspace.receipts)]:
         if database.size:
             for key in database.keys_from(b""):
                 value = database.peek(key)
@@ -54,9 +54,9 @@ def trace_of(machine: Machine, group: GroupId, entry: Entry) -> int:
     keyspace, table = shard.keyspace, machine.node.table
     found: list[Any] = [replicated_meta(keyspace), shard.applied.time_ms, keyspace.receipts.size]
     for number, argvs in runs_of(entry.data):
-        if number >= len(keyspace.databases):
+        database = keyspace.maybe_database(number)
+        if database is None:
             continue
-        database = keyspace.databases[number]
         for argv in argvs:
             try:
                 declared = table.lookup_logged(argv)
@@ -150,7 +150,7 @@ def _keys(node: Node) -> dict[str, dict[str, Any]]:
             }
             for key in database.keys_from(b"") if (value := database.peek(key)) is not None
         }
-        for number, database in enumerate(node.shard.keyspace.databases) if database.size
+        for number, database in node.shard.keyspace.databases.items() if database.size
     }  # fmt: skip
 
 

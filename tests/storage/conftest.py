@@ -29,6 +29,7 @@ from redraft.storage.directory import DataDirectory
 from redraft.storage.image import NEW_FILE, Image
 from redraft.storage.log_store import GroupUpdate, LogStore
 from redraft.values import codec
+from support.databases import by_number
 
 SECTOR_BYTES = 512
 CHECK_EVERY = 16
@@ -289,7 +290,7 @@ def contents(keyspace: Keyspace) -> list[dict[bytes, bytes]]:
     """All that a keyspace holds, deadlines included: by database and key, as records."""
     return [
         {key: codec.encode(database.get(key, -1), database.deadline(key)) for key in database.keys_from(b"")}  # type: ignore[arg-type]
-        for database in keyspace.databases
+        for database in by_number(keyspace)
     ]
 
 

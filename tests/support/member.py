@@ -178,11 +178,13 @@ def state(keyspace: Keyspace) -> Any:
     """All of a keyspace that is replicated, as bytes: every key of every database, due ones too, in order; and what the
     image tells beside them."""
     meta = msgspec.structs.replace(keyspace.meta(), has_slots=False)
-    return meta, [list(_records(keyspace, number)) for number in range(len(keyspace.databases))]
+    return meta, [list(_records(keyspace, number)) for number in range(len(keyspace.generations))]
 
 
 def _records(keyspace: Keyspace, number: int) -> Iterator[tuple[bytes, bytes]]:
-    database = keyspace.databases[number]
+    database = keyspace.databases.get(number)
+    if database is None:
+        return
     for key in database.keys_from(b""):
         value = database.get(key, -(1 << 63) - 1)
         assert value is not None

@@ -22,6 +22,7 @@ from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.resp.reply import NIL_ARRAY, DoubleText, Status
 from redraft.values import codec
+from support.databases import by_number
 
 NOW_MS = 1_700_000_000_000
 BEFORE_ALL_MS = -1
@@ -155,7 +156,7 @@ class Shell(_Shell):
 
     def maybe_contents(self) -> Contents | None:
         """Everything in all databases, due keys included, as it would be on disk; None when that is much."""
-        databases = self.keyspace.databases
+        databases = by_number(self.keyspace)
         if sum(map(len, databases)) > SMALL_KEYS:
             return None
         return [

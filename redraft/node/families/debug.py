@@ -164,7 +164,7 @@ def set_active_expire(context: SessionContext, argv: list[bytes]) -> Any:
 def digest(context: SessionContext, argv: list[bytes]) -> Any:
     whole = hashlib.sha1(usedforsecurity=False)
     keyspace = context.node.shard.keyspace
-    for number, database in enumerate(keyspace.databases):
+    for number, database in keyspace.databases.items():
         for key in database.keys_from(b""):
             if database.exists(key, context.node.state_ms):
                 whole.update(b"%d %d " % (number, len(key)) + key + _record(database, key))
@@ -205,7 +205,7 @@ def htstats(context: SessionContext, argv: list[bytes]) -> Any:
     number = parse.integer(argv[2])
     if not 0 <= number < keyspace.limit:
         raise CommandError("ERR Out of range database")
-    database = keyspace.databases[number]
+    database = keyspace.database(number)
     text = (
         f"[Dictionary HT]\n number of elements: {len(database)}\n"
         f"[Expires HT]\n number of elements: {len(database.deadlines)}\n"

@@ -9,7 +9,6 @@ from __future__ import annotations
 import platform
 import sys
 from collections.abc import Callable
-from itertools import zip_longest
 from typing import Any
 
 from redraft import __version__
@@ -356,8 +355,8 @@ def _latencystats(node: Side) -> Lines:
 def _keyspace(node: Side) -> Lines:
     lines: Lines = {}
     of_shards = [side.shard.keyspace.databases for side in node.sides]
-    for number, databases in enumerate(zip_longest(*of_shards)):
-        found = [database for database in databases if database is not None]
+    for number in sorted({number for databases in of_shards for number in databases}):
+        found = [databases[number] for databases in of_shards if number in databases]
         if keys := sum(map(len, found)):
             expires = sum(len(database.deadlines) for database in found)
             ttls_ms = [_mean_ttl_ms(database, node.state_ms) * len(database.deadlines) for database in found]

@@ -55,7 +55,7 @@ def stats(context: SessionContext, argv: list[bytes]) -> Any:
     used, startup, dataset = told["used_memory"], told["used_memory_startup"], told["used_memory_dataset"]
     sizes: dict[int, tuple[int, int]] = {}
     for side in node.sides:
-        for number, database in enumerate(side.shard.keyspace.databases):
+        for number, database in side.shard.keyspace.databases.items():
             held, lasting = sizes.get(number, (0, 0))
             sizes[number] = held + len(database), lasting + len(database.deadlines)
     keys = sum(held for held, _ in sizes.values())

@@ -119,7 +119,7 @@ def slot_keys(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     first, last = (parse.integer_in(each, 0, SLOT_COUNT - 1, _NOT_SLOTS) for each in argv[2:])
     owners, found = node.slot_map.owners, Counter[int]()
-    for database in node.shard.keyspace.databases:
+    for database in node.shard.keyspace.databases.values():
         if database.size:
             found.update(database.count_by_slot(first, last))
     return [number for slot, keys in sorted(found.items()) if owners[slot] == node.place for number in (slot, keys)]

@@ -1,0 +1,14 @@
+"""All databases of a keyspace, for tests that compare them by number."""
+
+from __future__ import annotations
+
+from redraft.keyspace.database import Database
+from redraft.keyspace.keyspace import Keyspace
+
+_EMPTY = Database(0)
+
+
+def by_number(keyspace: Keyspace) -> list[Database]:
+    """Every database, to be looked at only: an empty one stands for each that is not made, so that looking makes
+    none."""
+    return [keyspace.databases.get(number, _EMPTY) for number in range(len(keyspace.generations))]
