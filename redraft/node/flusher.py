@@ -43,7 +43,6 @@ SLICE_NS = 1_000_000
 """The time that a tick gives to a flush."""
 LOOK_BYTES = 16 * 1024
 """So much more must be logged for another look at whether a flush is due: dirty keys are counted by database."""
-FEW_ENTRIES = 100
 SLICE_UNITS = 64
 """Units of work between two looks at the clock."""
 
@@ -235,12 +234,6 @@ class Flusher:
         """Whether the next tick has work to do even if nobody calls."""
         wanted = self._wanted and self.phase is Phase.IDLE
         return wanted or self.phase is Phase.WRITING or bool(self._shard.keyspace.graveyard)
-
-    def is_worthwhile(self) -> bool:
-        """Whether a flush would save the next start more than replaying a few entries without keys."""
-        shard = self._shard
-        has_more = shard.applied.index - shard.flushed > FEW_ENTRIES or shard.keyspace.dirty_keys()
-        return bool(has_more) or self.makes_anew or self.active()
 
     def run_to_end(self) -> None:
         """Flush everything now, in this thread (SHUTDOWN). Raises StorageError."""

@@ -67,14 +67,6 @@ class Reaper:
         self._measured_ns = command.nanoseconds
         """The total time of all slices when `_most_keys` was last computed."""
 
-    def wants_work(self) -> bool:
-        """Whether there are keys to be removed: a tick does it."""
-        node = self._node
-        if node.loading or not self._may_reap():
-            return False
-        now_ms = node.clocks.now_ms()
-        return any(database.is_due(now_ms) for database in node.shard.keyspace.parts())
-
     def is_behind(self) -> bool:
         """Whether more was due than the last slice holds, so that the next one follows as soon as it is applied."""
         return bool(self._behind) and any(not self._is_under_way(number) for number in self._behind)

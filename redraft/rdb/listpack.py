@@ -30,8 +30,6 @@ from redraft.rdb.errors import PayloadError
 END = b"\xff"
 HEADER_BYTES = 6
 COUNT_UNKNOWN = 0xFFFF
-MAX_BYTES = 1 << 30
-"""Redis makes none that is larger."""
 
 _HEADER = struct.Struct("<IH")
 _INTEGER_BYTES = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}

@@ -81,12 +81,6 @@ def _interleaved(even: int, odd: int) -> int:
     return bits
 
 
-def _separated(bits: int) -> int:
-    """The bits at the even places of 64."""
-    even = _even_bits()
-    return even[bits & 65535] | even[bits >> 16 & 65535] << 8 | even[bits >> 32 & 65535] << 16 | even[bits >> 48] << 24
-
-
 @cache
 def _even_bits() -> bytes:
     """Of each number of 16 bits those at the even places."""
