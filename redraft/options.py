@@ -8,6 +8,8 @@ Invariants (checked when the table is built): names and aliases are unique; each
 
 Left out on purpose, so that a configuration which relies on them is refused, not quietly weakened: `tls-replication`,
 whose place `tls-cluster` takes; and `tls-ciphersuites`, since Python's ssl cannot choose among those of TLS 1.3.
+
+The file is long because it is one table, with a row for each option.
 """
 
 from __future__ import annotations

@@ -16,6 +16,8 @@ shard again.
 Invariants (`check`): versions go up by one; a node's id is never given twice; every replica is on a node of the table;
 at most one node is leaving; nobody holds a shard and has left it; the feature level never falls, and all nodes have
 announced that they know it.
+
+The file is long because the rule of every change is here, beside the invariants that each must keep.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Lists (Redis: t_list.c). The value is `values.list.List`.
 
 `take` and `move` are also what the blocking commands do.
+
+The file is long because a family of commands is one file, and each command is declared beside its function.
 """
 
 from __future__ import annotations

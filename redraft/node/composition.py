@@ -3,6 +3,8 @@
 Theory. A machine hands in all that differs: settings, a clock, a source of chance (`new_node`), the logs of its groups
 and the images of its shards (`add_groups`), and a way to make things durable (`begin_to_serve`). What a machine wants a
 node to know before it has data (where the others are, what they remember of it) is set between the first two.
+
+The file is long because it names every part of a node, in the order in which they need each other.
 """
 
 from __future__ import annotations

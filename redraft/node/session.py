@@ -13,6 +13,8 @@ Invariants (`check`): a session that is `plain` has no state that any command wo
 begins with a ready one.
 
 What this leaves out: what a command does, sockets, when bytes are sent.
+
+The file is long because all that can make a session not plain is changed here, and nowhere else.
 """
 
 from __future__ import annotations

@@ -11,6 +11,8 @@ raises is kept here, the script is stopped, and it is raised when Lua has return
 To cross the border takes longer than most scripts do. So calls of one script that follow each other cross it together,
 as a *series*; the host hears that another has begun when that first asks it something. Lua looks at the clock
 behind each call, and ends the series when its time is over: so only its last call can have taken long.
+
+The file is long because every way across the border must keep the same rules of memory and of errors.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""A shard's storage as the node's flusher sees it, over the image and the log store."""
+"""A shard's storage as the node's flusher sees it, over the image and the log store.
+
+The file is long because a flush, a snapshot and an image that is made anew all replace what the same directory holds,
+and a start must finish whichever of them a power cut has broken off.
+"""
 
 from __future__ import annotations
 

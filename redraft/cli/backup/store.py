@@ -13,6 +13,8 @@ history, whose log has a folder of its own. Each backup says which one goes on b
 
 Everything is durable before what names it is there: a backup that is broken off leaves files, and the next one uses or
 removes them.
+
+The file is long because whatever writes, reads or removes a file here must know the whole layout above.
 """
 
 from __future__ import annotations
