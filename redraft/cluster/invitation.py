@@ -57,7 +57,7 @@ def read_members(text: str) -> dict[NodeId, str]:
 
 
 def read_call(argv: list[bytes]) -> Call:
-    """Raises CommandError."""
+    """The call that the words of REDRAFT INVITE make. Raises CommandError."""
     if len(argv) != 3:
         raise CommandError("ERR wrong number of arguments for 'redraft|invite' command")
     address = argv[2].decode("latin-1")
@@ -69,7 +69,7 @@ def read_call(argv: list[bytes]) -> Call:
 
 
 def read_invitation(argv: list[bytes]) -> Invitation:
-    """Raises CommandError."""
+    """The invitation that the words of REDRAFT FOUND make. Raises CommandError."""
     if len(argv) != ARITY:
         raise CommandError("ERR wrong number of arguments for 'redraft|found' command")
     node = parse.integer_in(argv[2], 1, (1 << 63) - 1, "ERR a node id is a whole number from 1 on")

@@ -99,7 +99,7 @@ class EndedMove(msgspec.Struct, frozen=True, array_like=True):
 HAVE_BEGUN = "slots have begun to move meanwhile: look again, and say it again"
 """What is said to who would divide a shard, and knows of no such move."""
 Moves = Mapping[int, SlotMove]
-"""By number."""
+"""The moves under way, by their numbers."""
 
 
 def begin(moves: Moves, last: int, change: MoveSlots, owned: Mapping[GroupId, SlotRanges]) -> dict[int, SlotMove]:

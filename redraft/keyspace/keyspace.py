@@ -75,7 +75,7 @@ class KeyspaceMeta(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Observer(Protocol):
-    """Is told of what is about to change."""
+    """An observer is told of what is about to change."""
 
     def on_write(self, database: Database, key: bytes, told: bool) -> None:
         """A key is about to be written; `told`: clients that watch it are to see that (see `Database.on_change`)."""
@@ -85,7 +85,7 @@ class Observer(Protocol):
 
 
 class Trial(Protocol):
-    """Will put back all that changes (`keyspace.trial`)."""
+    """A trial puts back all that changes while it lasts (`keyspace.trial`)."""
 
     def on_made(self, database: Database) -> None:
         """The keyspace has made a database for its first use."""
@@ -127,7 +127,7 @@ class Keyspace:
         """Which slots are here; None where the shard has taken part in no move, and has those that it began with."""
         self.waiters = Waiters()
         self.observers: list[Observer] = []
-        """Those that `observe` was told of."""
+        """Who is called before each change (see `observe`)."""
         self.trial: Trial | None = None
         """The trial under way: meanwhile no observer is called, but they may leave."""
         self._on_change: Callable[[Database, bytes, bool], None] | None = None

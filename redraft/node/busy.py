@@ -190,8 +190,8 @@ class Busy:
 
     def may_read(self, session: Session) -> bool:
         """Whether a client can be answered now, behind all that it was answered before."""
-        waits = session.is_owed() or session.blocked is not None or session.out
-        return session.link is None and not waits and not (self._is_read and session.id == self.caller)
+        has_pending = session.is_owed() or session.blocked is not None or session.out
+        return session.link is None and not has_pending and not (self._is_read and session.id == self.caller)
 
     def receive(self, session: Session, data: bytes) -> None:
         """Bytes have come from a client that may be read."""

@@ -124,7 +124,7 @@ class NodeCaller:
 
 
 class Call:
-    """One greeting."""
+    """One greeting between two nodes, as the node that dials sees it."""
 
     def __init__(self, caller: Caller, peer: NodeId, purpose: bytes, nonce: bytes) -> None:
         """`purpose` is FRAMES, SNAPSHOT or PULSE."""

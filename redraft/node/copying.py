@@ -25,7 +25,7 @@ EVERYTHING = Parts()
 
 
 class Copier(Protocol):
-    """Sends copies."""
+    """The part of the server that sends clients a copy of the data."""
 
     def begin(self, session: Session, groups: Sequence[GroupId], parts: Parts = EVERYTHING, *, is_file: bool) -> None:
         """Send a session a copy of some shards, a whole file of RDB or the records of one, and unblock it then. Raises

@@ -272,7 +272,7 @@ class Flusher:
 
     def _finish_writing(self) -> None:
         while self._shard.flush is not None and self.phase is Phase.WRITING:
-            self._write_slice(waits=False)
+            self._write_slice(spares_digests=False)
         self._node.jobs.finish()
 
     def _due(self) -> bool:
@@ -302,7 +302,7 @@ class Flusher:
         self._point = self._shard.begin_flush(self.writer)
         self.phase = Phase.WRITING
 
-    def _write_slice(self, *, waits: bool = True) -> None:
+    def _write_slice(self, *, spares_digests: bool = True) -> None:
         flush = self._shard.flush
         assert flush is not None
         monotonic_ns = self._node.clock.monotonic_ns
@@ -311,7 +311,7 @@ class Flusher:
         while not flush.step(SLICE_UNITS):
             if monotonic_ns() >= end_ns:
                 return
-        if self._is_new and self._digests and waits:
+        if self._is_new and self._digests and spares_digests:
             # Files that another thread reads are not replaced.
             return
         self.phase = Phase.FINISHING

@@ -19,7 +19,7 @@ class Jobs:
 
     def __init__(self) -> None:
         self._queued: deque[Job] = deque()
-        """Those that the server has not taken yet."""
+        """The jobs that the server has not taken yet."""
 
     def add(self, run: Callable[[], None], done: Callable[[], None]) -> None:
         """Have the server run something slow in a thread, and `done` here afterwards."""

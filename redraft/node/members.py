@@ -208,7 +208,7 @@ class Members:
         return node == self._node.id or (self._node.peers.linked(node) and not self._node.door.is_silent(node))
 
     def unheard_voters(self) -> list[NodeId]:
-        """Those voters that are not heard."""
+        """The voters that this node has no link to, or that have fallen silent."""
         return [node for node in self.of_all()[1].conf.voters if not self.is_heard(node)]
 
     def _role(self, node: NodeId) -> str:

@@ -43,7 +43,7 @@ class Pause:
         self._desk.timers.at(self._until_ns, self._end_when_over)
 
     def end(self) -> None:
-        """Go on."""
+        """End the pause, so that the clients that it holds go on."""
         self._until_ns = 0
         self._on_change()
         sessions, self._sessions = self._sessions, []

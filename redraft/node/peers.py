@@ -111,7 +111,7 @@ class Published(msgspec.Struct, frozen=True, array_like=True):
     number: int = 0
     """Rises with each message of the sender (see `message_order`); an older version has none."""
     by_proxy: bool = False
-    """Whether its client may be another node's."""
+    """Whether the client that published it may be connected to another node than the sender."""
     follows: tuple[tuple[NodeId, int], ...] = ()
     """The messages that are to be heard before it, by node and number."""
 
@@ -165,7 +165,7 @@ def encode_frame(frame: Frame) -> bytes:
 
 
 def decode_frame(data: bytes | memoryview) -> Frame:
-    """Raises FrameError."""
+    """The frame that some bytes hold. Raises FrameError."""
     try:
         return _decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

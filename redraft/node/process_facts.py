@@ -77,7 +77,7 @@ class ProcessFacts(Protocol):
 
 
 class NoProcess:
-    """No process: zeros."""
+    """The facts of a node that has no process and no disk of its own, as in tests: all figures are zero."""
 
     fsyncs = Fsyncs()
     peak_rss_bytes = startup_rss_bytes = system_bytes = 0

@@ -82,7 +82,7 @@ def encode_pulse(pulse: Pulse) -> bytes:
 
 
 def decode_pulse(data: bytes | memoryview) -> Pulse:
-    """Raises PulseError."""
+    """The pulse that some bytes hold. Raises PulseError."""
     try:
         return _decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

@@ -39,7 +39,7 @@ class Side(Parts):
     """One node's side of a shard."""
 
     whole: Side
-    """The node."""
+    """The node that this is a side of."""
     sides: list[Side]
     """The node's side of each of its shards, in the order of their groups: itself for the first one."""
 

@@ -39,7 +39,7 @@ Queued = list[tuple[Command, list[bytes]]]
 
 
 class Split:
-    """One transaction."""
+    """A transaction, divided into the commands that go to the leader and those that this node executes."""
 
     __slots__ = ("_places", "commands", "own", "protocol", "queued", "sent_along")
 

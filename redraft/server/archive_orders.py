@@ -34,9 +34,9 @@ class Told(msgspec.Struct, frozen=True, omit_defaults=True):
     backup: str = ""
     """There is a new backup."""
     gap: str = ""
-    """Some moments cannot be restored, and why."""
+    """Why some moments cannot be restored; empty if all can."""
     trouble: str = ""
-    """It does not go on for now, and why."""
+    """Why archiving is held up for now; empty while it goes on."""
 
 
 encode_orders = msgspec.msgpack.Encoder().encode

@@ -63,7 +63,7 @@ PAUSES_SECONDS = (0.001, 0.05)
 
 
 class Copies:
-    """Implements `node.copying.Copier`."""
+    """The copies of the data that are being sent to clients (`node.copying.Copier`)."""
 
     def __init__(
         self,

@@ -60,8 +60,8 @@ entry costs each replica a frame, a log write and an fsync whatever is in it."""
 MOST_IN_FLIGHT = 4
 """So many entries may be on their way at once."""
 FEW_WRITES = 4
-"""When the last entry had no more writes than this, the next one is proposed at once: so few clients are not worth a
-wait for all of them."""
+"""After an entry with at most this many writes, the shard proposes the next one at once. After a larger one it waits a
+moment, so that the clients that were just answered can join the next entry."""
 
 TRIAL_NS = 50_000_000
 """A batch whose scripts may take this long, by what they have taken so far, is closed; reads are answered between two

@@ -73,7 +73,7 @@ class Surroundings(Protocol):
         """Execute a command of the node."""
 
     def on_tried(self, batch: Batch) -> None:
-        """It is known which keys a batch will change."""
+        """The batch's trial is over, and has shown which keys it will change."""
 
     def end_turn(self, owner: object, spent_ns: int, take_out: Callable[[], list[list[bytes]]]) -> bool:
         """The scripts of an owner have taken so long. Returns whether its turn is over; then the node may have called

@@ -42,7 +42,7 @@ class Witness:
         keyspace.observe(self)
 
     def leave(self) -> None:
-        """Stop looking."""
+        """Stop observing the keyspace."""
         self._keyspace.stop_observing(self)
 
     def maybe_handler(self, command: Command) -> Handler | None:
