@@ -77,7 +77,7 @@ def restore(context: Context, argv: list[bytes]) -> Any:
     # A deadline past all time is in the past: Redis's sum wraps round.
     if deadline_ms and not context.now_ms < deadline_ms <= INT64_MAX:
         return OK
-    context.db.replace(key, value)
+    context.db.put(key, value, keeps_deadline=False)
     if deadline_ms:
         context.db.set_deadline(key, deadline_ms)
     return OK

@@ -148,7 +148,7 @@ def unload(context: Context, argv: list[bytes]) -> Status:
 )  # fmt: skip
 def receipt(context: Context, argv: list[bytes]) -> Status:
     _, _, place, until_ms, answer = argv
-    context.keyspace.receipts.replace(place, answer)
+    context.keyspace.receipts.put(place, answer, keeps_deadline=False)
     context.keyspace.receipts.set_deadline(place, parse.positive(until_ms))
     return OK
 

@@ -100,7 +100,7 @@ def dbsize(context: Context, argv: list[bytes]) -> Any:
 
 
 def _set(db: Database, key: bytes, value: AnyValue, deadline_ms: int | None) -> None:
-    db.replace(key, value)
+    db.put(key, value, keeps_deadline=False)
     if deadline_ms is not None:
         db.set_deadline(key, deadline_ms)
 

@@ -161,7 +161,7 @@ def _take(context: Context, brought: list[bytes], later_ms: int) -> None:
             database.delete(key)
             continue
         value, deadline_ms = codec.decode(record)
-        database.replace(key, value)
+        database.put(key, value, keeps_deadline=False)
         if deadline_ms is not None:
             database.set_deadline(key, min(deadline_ms + later_ms, LAST_MS))
         if number != RECEIPTS:

@@ -76,7 +76,7 @@ def set_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
 )  # fmt: skip
 def set_(context: Context, argv: list[bytes]) -> Any:
     if len(argv) == 3:
-        context.db.replace(argv[1], argv[2])
+        context.db.put(argv[1], argv[2], keeps_deadline=False)
         return OK
     key = argv[1]
     options = expire_options(argv, 3, {b"nx", b"xx", b"get", b"keepttl"})
@@ -91,7 +91,7 @@ def set_(context: Context, argv: list[bytes]) -> Any:
         context.db.drop_if_due(key, context.now_ms)
         context.db.put(key, argv[2])
     else:
-        context.db.replace(key, argv[2])
+        context.db.put(key, argv[2], keeps_deadline=False)
         if deadline_ms is not None:
             context.db.set_deadline(key, deadline_ms)
     return old if b"get" in words else OK
@@ -104,7 +104,7 @@ def set_(context: Context, argv: list[bytes]) -> Any:
 def setnx(context: Context, argv: list[bytes]) -> Any:
     if context.exists(argv[1]):
         return 0
-    context.db.replace(argv[1], argv[2])
+    context.db.put(argv[1], argv[2], keeps_deadline=False)
     return 1
 
 
@@ -127,7 +127,7 @@ def psetex(context: Context, argv: list[bytes]) -> Any:
 
 def _set_with_ttl(context: Context, argv: list[bytes], unit_ms: int) -> Any:
     deadline_ms = seconds_or_ms(context, argv[0], argv[2], unit_ms, relative=True)
-    context.db.replace(argv[1], argv[3])
+    context.db.put(argv[1], argv[3], keeps_deadline=False)
     context.db.set_deadline(argv[1], deadline_ms)
     return OK
 
@@ -139,7 +139,7 @@ def _set_with_ttl(context: Context, argv: list[bytes], unit_ms: int) -> Any:
 )  # fmt: skip
 def getset(context: Context, argv: list[bytes]) -> Any:
     old = _immutable(context.string(argv[1]))
-    context.db.replace(argv[1], argv[2])
+    context.db.put(argv[1], argv[2], keeps_deadline=False)
     return old
 
 

@@ -205,8 +205,8 @@ class Database:
         if self.segments[0] is _UNUSED:
             self.segments[:] = [{} for _ in range(SEGMENTS)]
 
-    def put(self, key: bytes, value: AnyValue) -> None:
-        """Set a key's value and leave its deadline as it is."""
+    def put(self, key: bytes, value: AnyValue, keeps_deadline: bool = True) -> None:
+        """Set a key's value. Its deadline stays as it is (APPEND), or goes (SET)."""
         if self.flushing is not None:
             self.flushing.save(key)
         if self.on_change is not None:
@@ -231,6 +231,8 @@ class Database:
             footprint.held_bytes += len(value)
         else:
             footprint.uncounted.add(key)
+        if not keeps_deadline and self.deadlines and key in self.deadlines:
+            self.due.remove((self.deadlines.pop(key), key))
 
     def put_untold(self, key: bytes, value: AnyValue) -> None:
         """As `put`, for a string that clients see no change in, or will be told of by `tell`."""
@@ -251,14 +253,8 @@ class Database:
         if self.on_change is not None:
             self.on_change(self, key, True)
 
-    def replace(self, key: bytes, value: AnyValue) -> None:
-        """Set a key's value and drop its deadline (SET)."""
-        self.put(key, value)
-        if self.deadlines and key in self.deadlines:
-            self.due.remove((self.deadlines.pop(key), key))
-
     def replace_all(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """As `replace` for each key and its string, in order; half the time a key."""
+        """As `put` for each key and its string, in order, and their deadlines go; half the time a key."""
         if self.flushing is not None:
             self.flushing.save_all(keys)
         if self.on_change is not None:

@@ -213,7 +213,7 @@ def test_a_stream_comes_back_with_its_groups(shell: Shell) -> None:
     group.see(b"consumer", NOW_MS)
     group.see(b"another", NOW_MS + 1)
     group.assign(9 << 64, Pending(b"consumer", NOW_MS, 3))
-    shell.context.db.replace(b"k", stream)
+    shell.context.db.put(b"k", stream, keeps_deadline=False)
     assert shell("RESTORE", "twin", 0, shell("DUMP", "k")) == OK
     twin = shell.context.get(b"twin")
     assert isinstance(twin, Stream)

@@ -34,7 +34,7 @@ def test_put_keeps_the_deadline_and_replace_drops_it(database: Database) -> None
         database.put(key, b"1")
         database.set_deadline(key, NOW_MS + 1)
     database.put(b"put", b"2")
-    database.replace(b"replaced", b"2")
+    database.put(b"replaced", b"2", keeps_deadline=False)
     assert database.deadline(b"put") == NOW_MS + 1
     assert database.deadline(b"replaced") is None
     assert database.get(b"put", NOW_MS) == database.get(b"replaced", NOW_MS) == b"2"
@@ -159,7 +159,7 @@ def test_every_change_makes_its_key_dirty(database: Database) -> None:
     letters = b"abcde"
     database.load([(bytes((letter,)), bytearray(b"1"), None) for letter in letters])
     database.put(b"a", b"2")
-    database.replace(b"b", b"2")
+    database.put(b"b", b"2", keeps_deadline=False)
     database.delete(b"c")
     database.set_deadline(b"d", NOW_MS)
     database.mutable(b"e", NOW_MS)
@@ -178,7 +178,7 @@ def test_a_watcher_is_called_before_each_change_and_never_for_a_read(database: D
     database.mutable(b"a", 0)
     database.put(b"a", b"new")
     database.set_deadline(b"a", NOW_MS)
-    database.replace(b"a", b"newer")
+    database.put(b"a", b"newer", keeps_deadline=False)
     database.delete(b"a")
     database.put(b"a", b"again")
     values = [b"old", b"old", b"new", b"new", b"newer", None]
@@ -198,7 +198,7 @@ def test_a_database_behaves_as_two_dicts(seed: int) -> None:
                 database.put(key, b"%d" % now_ms)
                 values[key] = b"%d" % now_ms
             case 1:
-                database.replace(key, b"%d" % now_ms)
+                database.put(key, b"%d" % now_ms, keeps_deadline=False)
                 values[key] = b"%d" % now_ms
                 deadlines.pop(key, None)
             case 2:

@@ -89,7 +89,7 @@ def test_a_change_during_a_flush_is_not_in_it_but_in_the_next(image: Any, conten
         case "put":
             database.put(b"b", b"new")
         case "replace":
-            database.replace(b"b", b"new")
+            database.put(b"b", b"new", keeps_deadline=False)
         case "replace_all":
             database.replace_all([b"b", b"d", b"b"], [b"newer", b"d", b"new"])
         case "delete":
@@ -325,7 +325,7 @@ class Life:
             case 4 | 5:
                 database.reap(self.now_ms, rng.randrange(3))
             case 6 | 7 | 8:
-                database.replace(key, self.value())
+                database.put(key, self.value(), keeps_deadline=False)
             case 24 | 25 | 26:
                 keys = [b"%d" % rng.randrange(self.KEYS) for _ in range(rng.randrange(5))]
                 database.replace_all(keys, [b"%d" % rng.randrange(1000) for _ in keys])

@@ -28,7 +28,7 @@ def test_whatever_changes_the_count_is_that_of_all_keys(seed: int) -> None:
             case 0:
                 database.put(key, random.randbytes(random.randrange(100)))
             case 1:
-                database.replace(key, random.randbytes(random.randrange(100)))
+                database.put(key, random.randbytes(random.randrange(100)), keeps_deadline=False)
             case 2:
                 some = random.choices(keys, k=5)
                 database.replace_all(some, [random.randbytes(random.randrange(100)) for _ in some])

@@ -13,7 +13,7 @@ NEWER = NEWEST + 1
 
 
 def _set_newer(context: Context, argv: list[bytes]) -> Reply:
-    context.db.replace(argv[1], argv[2])
+    context.db.put(argv[1], argv[2], keeps_deadline=False)
     return OK
 
 

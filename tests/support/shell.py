@@ -148,7 +148,7 @@ class Shell(_Shell):
         self.context.select(database)
 
     def put_collection(self, key: bytes) -> None:
-        self.context.db.replace(key, Crowd([b"a", b"b", b"c"]))
+        self.context.db.put(key, Crowd([b"a", b"b", b"c"]), keeps_deadline=False)
 
     def in_memory(self) -> list[bytes]:
         """The keys that the selected database holds in memory, due ones included."""
