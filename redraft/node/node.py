@@ -1,8 +1,8 @@
 """A node above its sockets: what a tick does, in order.
 
-Theory (design section 2). The server calls, at each wake-up: `begin_tick`; `receive` for every chunk of bytes that came
+Theory (design section 2). The server calls, at each wake-up: `begin_tick`; `Input.receive` for all bytes that came
 in; then, as long as `drive_raft` returns something to persist, persists it and calls `on_persisted`; then `end_tick`;
-and sends what stands in `outgoing`. A simulator does the same with time and disk of its own making. While a persist is
+and sends what the desk has ready. A simulator does the same with time and disk of its own making. While a persist is
 under way in another thread the server skips `drive_raft`, so writes gather into the next entry: group commit comes from
 nothing else.
 
@@ -13,7 +13,7 @@ A tick visits the sides that have work, not all: those that a command, another n
 as long as anything is left to be done there. A read that is answered at once stirs nobody. What else stirs nobody (a
 client that goes) is seen to with the next Raft tick, which stirs all; at the first side, with the next millisecond.
 
-Invariants (`check`): every session with ready replies is in `outgoing`; `plain` is true exactly while no command
+Invariants (`check`): every session with ready replies is in `Desk.outgoing`; `plain` is true exactly while no command
 needs the long road because of the node's state.
 """
 
