@@ -48,6 +48,7 @@ class ConfigChanges:
         self._clock = clock
         self._random = random
         self._on_change = on_change
+        peers.table_version = config.table.version
         self._asked: dict[int, _Asked] = {}
         self._ticks = 0
         self._leader = NO_NODE
@@ -78,6 +79,7 @@ class ConfigChanges:
             ready = raft.ready()
             self._peers.send_raft(config.group, ready.urgent)
             for decided in config.apply_committed(ready):
+                self._peers.table_version = config.table.version
                 self._on_decided(decided)
                 self._on_change()
             if ready.must_sync:

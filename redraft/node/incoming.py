@@ -237,7 +237,7 @@ class Incoming:
             if message.sender != sender or message.to != node.id:
                 raise FrameError("a message that is not from here, or not for this node")
             if not node.founding.under_way:
-                self._step_group(group, message)
+                self._step_group(group, message, frame.table_version)
         if frame.clocks is not None:
             for side in node.awake:
                 if sender == side.shard.raft.leader_id:
@@ -307,7 +307,7 @@ class Incoming:
             if (side := side_of(told.group)) is not None:
                 side.evictor.on_uses(told)
 
-    def _step_group(self, group: int, message: AnyMessage) -> None:
+    def _step_group(self, group: int, message: AnyMessage, table_version: int) -> None:
         node = self._node
         if (side := self._find(group)) is not None:
             raft = side.shard.raft
@@ -320,9 +320,11 @@ class Incoming:
             _step(raft, group, message)
             side.reads.on_raft_message(message)
         elif group != node.config.group:
-            # It may come here with a later version of the table, or have been here; Raft says everything again.
-            text = "node %d takes this one for a member of shard %d, which is not here"
-            node.often.warning(log, message.sender, text, message.sender, group)
+            # A shard of a later table comes here with that table, and Raft says everything again.
+            table = node.config.table
+            if table_version <= table.version and group not in table.shards:
+                text = "node %d takes this one for a member of shard %d, which is not here"
+                node.often.warning(log, message.sender, text, message.sender, group)
         elif isinstance(message, InstallSnapshot):
             raise FrameError("a snapshot of the config group, which has none")
         else:

@@ -149,6 +149,8 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
     """Shards that the sender leads, and in which term, if the receiver is not of their groups and hears it from nobody
     else."""
     slow: list[SlowWord] = []
+    table_version: int = 0
+    """The version of the config table by which the sender has made this frame; 0 if it runs an older version."""
 
 
 FULL_BYTES = 64 << 20
@@ -172,7 +174,7 @@ def decode_frame(data: bytes | memoryview) -> Frame:
         raise FrameError(f"a frame that cannot be read: {error}") from error
 
 
-def _empty() -> Frame:
+def _empty(table_version: int) -> Frame:
     return Frame(
         [],
         [],
@@ -188,6 +190,7 @@ def _empty() -> Frame:
         asked_epochs=[],
         leads=[],
         slow=[],
+        table_version=table_version,
     )
 
 
@@ -195,6 +198,8 @@ class Peers:
     """The queues to the other nodes, as far as there are links."""
 
     def __init__(self) -> None:
+        self.table_version = 0
+        """The version of this node's config table, which each frame names."""
         self._links: dict[NodeId, int] = {}
         """When the link to each node was opened, by the wall clock."""
         self._frames: dict[NodeId, Frame] = {}
@@ -261,7 +266,7 @@ class Peers:
         """What a node is told with this tick; None without a link."""
         frame = self._frames.get(peer)
         if frame is None and peer in self._links:
-            frame = self._frames[peer] = _empty()
+            frame = self._frames[peer] = _empty(self.table_version)
         return frame
 
     def _queue(self, peer: NodeId, size: int) -> Frame | None:
@@ -271,7 +276,7 @@ class Peers:
             held = self._sizes.get(peer, 0)
             if held + size > FULL_BYTES and held:
                 self._full.append((peer, queue))
-                queue = self._frames[peer] = _empty()
+                queue = self._frames[peer] = _empty(self.table_version)
                 held = 0
             self._sizes[peer] = held + size
         return queue
@@ -370,7 +375,7 @@ class Peers:
             if frame is None:
                 if self._run_ids is None and not echo:
                     continue
-                frame = _empty()
+                frame = _empty(self.table_version)
             if self._run_ids is not None or echo:
                 frame = structs.replace(frame, run_ids=self._run_ids, beat=self._beat, echo=echo)
             offered = self._offered.pop(peer, None)

@@ -18,6 +18,7 @@ from redraft.raft.messages import Heartbeat
 from redraft.shard.entry import pack
 from redraft.slots import key_slot
 from support.fleet import Fleet
+from support.shards import know_each_other
 
 
 def real_frames(fleet: Fleet) -> list[bytes]:
@@ -137,6 +138,22 @@ def test_what_is_asked_of_a_shard_that_is_not_here_is_refused_and_the_link_stays
     assert [(answer.number, answer.refused) for frame in told for answer in frame.read_indexes] == [(5, True)]
     fleet.settle()
     assert fleet[1].connect()("GET k") is None
+
+
+def test_frames_name_the_version_of_their_senders_table(fleet: Fleet) -> None:
+    know_each_other(fleet)
+    versions = {decode_frame(data).table_version for data in real_frames(fleet)}
+    assert versions == {fleet[1].node.config.table.version} != {0}
+
+
+@pytest.mark.parametrize("is_later", [False, True])
+def test_a_message_for_a_shard_of_a_later_table_is_no_cause_for_a_warning(
+    fleet: Fleet, caplog: pytest.LogCaptureFixture, is_later: bool
+) -> None:
+    node, heartbeat = fleet[1].node, Heartbeat(NodeId(2), NodeId(1), Term(9), Index(0), 1)
+    frame = Frame(raft=[(7, heartbeat)], table_version=node.config.table.version + is_later)
+    node.incoming.receive_frame(NodeId(2), frame)
+    assert ("shard 7, which is not here" in caplog.text) != is_later
 
 
 def test_what_an_older_version_asks_is_meant_for_the_first_shard(fleet: Fleet) -> None:
