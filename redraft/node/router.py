@@ -64,6 +64,9 @@ READS_PER_LOOK = 64
 """How many replies are made between two looks at how much a client is owed."""
 MOST_PACKED = 1000
 """The longest run of writes that is packed anew to be logged in one go."""
+FEWEST_SIFTED = 200
+"""The shortest stretch of commands whose mistakes a leader sifts out. What stands behind the stretch waits until its
+writes are committed, and a shorter one does not save as much time as that takes."""
 
 
 def skip(rest: Iterator[object], count: int) -> None:
@@ -103,7 +106,7 @@ class Crowd(Protocol):
 class Sifts(Protocol):
     """Takes mistakes out of pipelines."""
 
-    def takes(self, session: Session, commands: list[list[bytes]], start: int) -> bool: ...
+    def takes(self, session: Session, commands: list[list[bytes]], start: int, fewest: int) -> bool: ...
 
 
 class RunsScripts(Protocol):
@@ -195,7 +198,7 @@ class Router:
         turns = node.turns
         room = node.room
         by_name = node.table.by_name
-        position = 0
+        position = next_sifting = 0
         for argv in (rest := iter(commands)):
             if position and turns.is_over():
                 session.backlog.extend(commands[position:])
@@ -226,8 +229,10 @@ class Router:
                             node.watches.on_batched(command, argv, session.database, batch)
                         continue
             found = node.resolver.resolve(session, argv, may_serve=True)
-            if found.error is not None and node.sieve.takes(session, commands, position - 1):
-                return
+            if found.error is not None and position >= next_sifting:
+                if node.sieve.takes(session, commands, position - 1, FEWEST_SIFTED):
+                    return
+                next_sifting = position + FEWEST_SIFTED  # else each mistake would search the same stretch
             if not self.act(session, found, argv, permission):
                 session.backlog.extend(commands[position - 1 :])
                 return

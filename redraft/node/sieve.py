@@ -8,8 +8,9 @@ again and again, they are refused at once, the other commands are executed as a 
 
 Example. Of `NOSUCH`, `GET a`, `GET`, `GET b`, the first and the third are refused, and `GET a`, `GET b` are one run.
 
-What this leaves out: a single mistake and mistakes in a row (`Router.answer_run`), sessions that are not plain, and
-commands that name no key or go alone: sifting ends before the first of those.
+What this leaves out: a single mistake and mistakes in a row (`Router.answer_run`), short stretches at the leader
+(`router.FEWEST_SIFTED`), sessions that are not plain, and commands that name no key or go alone: sifting ends before
+the first of those.
 """
 
 from __future__ import annotations
@@ -50,14 +51,15 @@ class Sieve:
     def __init__(self, node: Host) -> None:
         self._node = node
 
-    def takes(self, session: Session, commands: list[list[bytes]], start: int) -> bool:
-        """Take over the commands from `start` on, the first of which is refused, if others stand between mistakes.
-        Returns whether it did: the session then waits, and what was not sifted is in its backlog."""
+    def takes(self, session: Session, commands: list[list[bytes]], start: int, fewest: int = 0) -> bool:
+        """Take over the commands from `start` on, the first of which is refused, if others stand between mistakes and
+        at least `fewest` can be sifted. Returns whether it did: the session then waits, and what was not sifted is in
+        its backlog."""
         node = self._node
         if not (session.plain and node.plain) or (session.is_guest and session.whole is None):
             return False
         mistakes = self._mistakes(commands, start)
-        if False not in mistakes or True not in mistakes[mistakes.index(False) :]:
+        if len(mistakes) < fewest or False not in mistakes or True not in mistakes[mistakes.index(False) :]:
             return False
         end = start if session.segments else start + len(mistakes)  # the part must see what was written before
         if sifted := commands[start:end]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import chain
 from random import Random
 
 import pytest
@@ -9,7 +10,7 @@ import pytest
 from redraft.slots import key_slot
 from support.fleet import Fleet, say
 from support.processes import ReplyError
-from support.shards import fleet_of_four
+from support.shards import WorldOfFour, fleet_of_four
 from support.world import World
 
 GOOD = ("SET {} 5", "SET {} text", "GET {}", "INCR {}", "DEL {}", "RPUSH {} a", "LRANGE {} 0 -1", "HGETALL {}")
@@ -64,7 +65,29 @@ def test_a_follower_asks_the_leader_a_few_times_and_not_for_each_command(shards:
 
 def test_reads_between_mistakes_see_the_writes_before_them(fleet: Fleet) -> None:
     client = fleet[1].connect()
-    assert say(fleet, client, *between(["SET k v", "GET k", "GET k"]))[::2] == [b"OK", b"v", b"v"]
+    assert say(fleet, client, *between(["SET k v", *["GET k"] * 150]))[::2] == [b"OK", *[b"v"] * 150]
+
+
+@pytest.mark.parametrize("kind", [World, WorldOfFour])
+def test_a_leader_logs_short_stretches_of_writes_and_mistakes_in_one_go(kind: type[World]) -> None:
+    world = kind()
+    client = world.connect()
+    client("SET", "seen", "before")
+    before = [side.shard.applied.index for side in world.node.sides]
+    stretches = [[*between([f"SET {{{number}}}{key} v" for key in "ab"]), "PING"] for number in range(60)]
+    replies = client.pipeline(*chain.from_iterable(stretches))
+    assert replies[::5] == replies[2::5] == [b"OK"] * 60
+    assert [side.shard.applied.index for side in world.node.sides] == [index + 1 for index in before]
+
+
+def test_a_leader_sifts_a_long_stretch() -> None:
+    world = World()
+    client = world.connect()
+    world.hold = True
+    assert not client.pipeline("NOSUCH", *between(["INCR n", "GET n"] * 75))
+    assert world.node.spreads.under_way
+    world.release()
+    assert client.replies()[1::2] == [each for count in range(1, 76) for each in (count, b"%d" % count)]
 
 
 def test_a_leader_that_is_cut_off_answers_no_read_between_mistakes(fleet: Fleet) -> None:
