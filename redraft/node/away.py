@@ -15,7 +15,7 @@ from redraft.commands.traits import UNWATCHES, WATCHES
 from redraft.node.bundles import MOST_SHARE_BYTES
 from redraft.node.forwarded import ForwardedRequest
 from redraft.node.forwarding import may_wait
-from redraft.node.resolver import Resolved, Where
+from redraft.node.resolver import Where
 from redraft.node.router import Router, skip
 from redraft.node.session import ReplyMode, Session
 from redraft.node.turns import LOOK_NS, walk_ns
@@ -79,6 +79,8 @@ class Away:
         node = self._node
         if session.plain and node.plain and self._route_run(session, commands, packed):
             return
+        if len(commands) > 2 and node.sieve.takes(session, commands, 0):
+            return
         turns = node.turns
         where, gathered = Where.HERE, ForwardedRequest(session, [])
         for position, argv in (rest := enumerate(commands)):
@@ -99,7 +101,7 @@ class Away:
                 if session.close_after_reply:
                     return
             if command is None or found.where not in JOINS:
-                if self._may_sift(session, found) and node.sieve.takes(session, commands, position):
+                if position and found.error is not None and node.sieve.takes(session, commands, position):
                     return
                 if not node.router.act(session, found, argv, None):
                     session.backlog.extend(commands[position:])
@@ -120,10 +122,6 @@ class Away:
                 session.backlog.extend(commands[position + 1 :])
                 return
         self._send(where, gathered)
-
-    def _may_sift(self, session: Session, found: Resolved) -> bool:
-        """Whether a command is refused, and those behind it would not be answered MOVED."""
-        return found.error is not None and not self._node.redirect.applies_to(session)
 
     def _route_run(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> bool:
         """Route a chunk that calls only one command, once or in a pipeline. Returns whether it did."""

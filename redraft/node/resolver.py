@@ -155,16 +155,29 @@ class Resolver:
             return Resolved(Where.HERE, command)
         return self._without_permission(session, command, argv)
 
+    def maybe_mistake(self, session: Session, command: Command | None, argv: list[bytes]) -> str | None:
+        """The error of a command that nobody knows or that has the wrong number of arguments, which is counted as
+        rejected. `command` is what the table has by that very name.
+
+        None for any other, and for what needs more than an answer (EXEC, HTTP) or a closer look (sub-commands that
+        exist, names that were changed or are spelled in mixed case).
+        """
+        table = self._node.table
+        if command is None:
+            return errors.unknown_command_text(argv) if self.is_unknown(argv[0]) else None
+        if command.subcommands:
+            return table.maybe_no_subcommand(command, argv) if len(argv) > 1 else None
+        if command.accepts(len(argv)) or EXECUTES_QUEUE in command.traits:
+            return None
+        session.last_command = command
+        return table.reject(command)
+
     def refusals(self, session: Session, commands: list[list[bytes]], start: int, most: int) -> list[str]:
         """The errors of the commands from `start` on, which follow a refusal, as long as `resolve` would refuse them
-        too; at most `most`.
-
-        A refusal changes nothing for the next command, so `admission` is asked once about each. The run ends before
-        what needs more than an answer (EXEC, HTTP), and before sub-commands that exist and names that were changed.
-        """
+        too; at most `most`. A refusal changes nothing for the next command, so `admission` is asked once about each."""
         if session.close_after_reply or session.closed or session.is_surplus:
             return []
-        table = self._node.table
+        by_name = self._node.table.by_name
         texts: list[str] = []
         not_admitted: dict[Command, str] = {}
         unknown: list[bytes] = []  # the last command, if nobody knows it: a flood repeats it
@@ -173,31 +186,19 @@ class Resolver:
             if argv == unknown:
                 texts.append(texts[-1])
                 continue
-            name = argv[0].lower()
-            command = table.by_name.get(name)
+            command = by_name.get(argv[0])
             unknown = argv if command is None else []
-            if command is None:
-                if name in HTTP or name in table.names:
+            if (text := self.maybe_mistake(session, command, argv)) is None:
+                if command is None or command.subcommands or EXECUTES_QUEUE in command.traits:
                     break
-                texts.append(errors.unknown_command_text(argv))
-            elif command.subcommands:
-                if len(argv) == 1 or (text := table.maybe_no_subcommand(command, argv)) is None:
-                    break
-                texts.append(text)
-            elif EXECUTES_QUEUE in command.traits:
-                break
-            elif not command.accepts(len(argv)):
-                session.last_command = command
-                texts.append(table.reject(command))
-            else:
                 if command not in not_admitted:
                     try:
                         self._node.admission.admit(session, command, argv)
                         break
                     except CommandError as error:
                         not_admitted[command] = error.text
-                session.last_command = command
-                texts.append(not_admitted[command])
+                session.last_command, text = command, not_admitted[command]
+            texts.append(text)
         return texts
 
     def redirections(self, session: Session, command: Command, argvs: list[list[bytes]]) -> list[str]:

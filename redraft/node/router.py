@@ -29,7 +29,7 @@ from redraft.node.permission import OutdatedPermissionError, Permission, Right
 from redraft.node.resolver import HTTP, Resolved, Where
 from redraft.node.session import NO_REPLY, ReplyMode, Session
 from redraft.node.turns import PIECE_BYTES, walk_ns
-from redraft.resp.encoder import encode, encode_all, encode_errors
+from redraft.resp.encoder import encode, encode_all, encode_error, encode_errors
 from redraft.resp.reply import QUEUED
 from redraft.shard.batch import Batch
 from redraft.shard.entry import pack
@@ -64,9 +64,6 @@ READS_PER_LOOK = 64
 """How many replies are made between two looks at how much a client is owed."""
 MOST_PACKED = 1000
 """The longest run of writes that is packed anew to be logged in one go."""
-FEWEST_SIFTED = 200
-"""The shortest stretch of commands whose mistakes a leader sifts out. What stands behind the stretch waits until its
-writes are committed, and a shorter one does not save as much time as that takes."""
 
 
 def skip(rest: Iterator[object], count: int) -> None:
@@ -101,12 +98,6 @@ class Crowd(Protocol):
     def take(self, session: Session, commands: list[list[bytes]], command: Command) -> None: ...
 
     def execute(self) -> None: ...
-
-
-class Sifts(Protocol):
-    """Takes mistakes out of pipelines."""
-
-    def takes(self, session: Session, commands: list[list[bytes]], start: int, fewest: int) -> bool: ...
 
 
 class RunsScripts(Protocol):
@@ -157,9 +148,6 @@ class Host(Protocol):
     @property
     def scripts(self) -> RunsScripts: ...
 
-    @property
-    def sieve(self) -> Sifts: ...
-
     def stir(self) -> None: ...
 
     def unwatch(self, session: Session) -> None: ...
@@ -198,7 +186,7 @@ class Router:
         turns = node.turns
         room = node.room
         by_name = node.table.by_name
-        position = next_sifting = 0
+        position = after_mistake = 0
         for argv in (rest := iter(commands)):
             if position and turns.is_over():
                 session.backlog.extend(commands[position:])
@@ -228,11 +216,13 @@ class Router:
                         if node.watches.watchers:
                             node.watches.on_batched(command, argv, session.database, batch)
                         continue
+            is_lone = position != after_mistake and session.plain and node.plain  # mistakes in a row go together
+            if is_lone and (text := node.resolver.maybe_mistake(session, command, argv)) is not None:
+                node.statistics.errors.count(text)
+                session.answer_encoded(encode_error(text))
+                command, after_mistake = None, position + 1
+                continue
             found = node.resolver.resolve(session, argv, may_serve=True)
-            if found.error is not None and position >= next_sifting:
-                if node.sieve.takes(session, commands, position - 1, FEWEST_SIFTED):
-                    return
-                next_sifting = position + FEWEST_SIFTED  # else each mistake would search the same stretch
             if not self.act(session, found, argv, permission):
                 session.backlog.extend(commands[position - 1 :])
                 return

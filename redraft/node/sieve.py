@@ -1,21 +1,19 @@
-"""Mistakes in the midst of a pipeline: they are sifted out, so that the commands between them still go together.
+"""Mistakes in the midst of a pipeline at a node that may not serve data: they are sifted out.
 
 Theory. A command that nobody knows, or that has the wrong number of arguments, changes nothing, and its answer depends
-on nothing that stands before it. But to answer it in its place ends the run that it stands in: at a node that does not
-lead, each command between two mistakes would travel to the leader and back by itself. So where a pipeline has mistakes
-again and again, they are refused at once, the other commands are executed as a pipeline of their own (a *part*, see
-`spread`), and the client gets all replies in its order.
+on nothing that stands before it. But if it were answered in its place, each command between two mistakes would travel
+to the leader and back by itself. So the mistakes are refused at once, the other commands are executed as a pipeline of
+their own (a *part*, see `spread`), and the client gets all replies in its order.
 
-Example. Of `NOSUCH`, `GET a`, `GET`, `GET b`, the first and the third are refused, and `GET a`, `GET b` are one run.
+Example. Of `GET a`, `NOSUCH`, `GET`, `GET b`, the second and the third are refused, and `GET a`, `GET b` are one run.
 
-What this leaves out: a single mistake and mistakes in a row (`Router.answer_run`), short stretches at the leader
-(`router.FEWEST_SIFTED`), sessions that are not plain, and commands that name no key or go alone: sifting ends before
-the first of those.
+What this leaves out: sessions that are not plain or are sent to the leader (`redirect`), and commands that name no key
+or go alone: sifting ends before the first of those.
 """
 
 from __future__ import annotations
 
-from itertools import compress
+from itertools import compress, groupby
 from operator import not_
 from typing import TYPE_CHECKING, Protocol
 
@@ -23,6 +21,7 @@ from redraft.resp.encoder import encode_errors
 
 if TYPE_CHECKING:
     from redraft.commands.table import CommandTable
+    from redraft.node.redirect import Redirect
     from redraft.node.resolver import Resolver
     from redraft.node.session import Session
     from redraft.node.spread import Spreads
@@ -39,6 +38,7 @@ class Host(Protocol):
 
     place: int
     plain: bool
+    redirect: Redirect
     resolver: Resolver
     spreads: Spreads
     statistics: NodeStatistics
@@ -51,15 +51,15 @@ class Sieve:
     def __init__(self, node: Host) -> None:
         self._node = node
 
-    def takes(self, session: Session, commands: list[list[bytes]], start: int, fewest: int = 0) -> bool:
-        """Take over the commands from `start` on, the first of which is refused, if others stand between mistakes and
-        at least `fewest` can be sifted. Returns whether it did: the session then waits, and what was not sifted is in
-        its backlog."""
+    def takes(self, session: Session, commands: list[list[bytes]], start: int) -> bool:
+        """Take over the commands from `start` on, if a mistake stands between two others. Returns whether it did: the
+        session then waits, and what was not sifted is in its backlog."""
         node = self._node
-        if not (session.plain and node.plain) or (session.is_guest and session.whole is None):
+        is_guest = session.is_guest and session.whole is None
+        if not (session.plain and node.plain) or is_guest or node.redirect.applies_to(session):
             return False
         mistakes = self._mistakes(commands, start)
-        if len(mistakes) < fewest or False not in mistakes or True not in mistakes[mistakes.index(False) :]:
+        if sum(not is_mistake for is_mistake, _ in groupby(mistakes)) < 2:
             return False
         end = start if session.segments else start + len(mistakes)  # the part must see what was written before
         if sifted := commands[start:end]:
@@ -74,8 +74,8 @@ class Sieve:
         return True
 
     def _mistakes(self, commands: list[list[bytes]], start: int) -> list[bool]:
-        """Whether each command from `start` on is a mistake, as far as they can be sifted. A command that is refused
-        for another reason begins no search."""
+        """Whether each command from `start` on is a mistake, as far as they can be sifted. Within a pipeline only a
+        mistake begins a search."""
         by_name, resolver = self._node.table.by_name, self._node.resolver
         mistakes: list[bool] = []
         for position in range(start, min(start + MOST_AT_ONCE, len(commands))):
@@ -89,6 +89,6 @@ class Sieve:
                 break
             else:
                 mistakes.append(not command.accepts(len(argv)))
-            if not mistakes[0] or (position == start + MOST_IN_A_ROW and False not in mistakes):
+            if (start and not mistakes[0]) or (position == start + MOST_IN_A_ROW and False not in mistakes):
                 break
         return mistakes

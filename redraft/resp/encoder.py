@@ -54,7 +54,7 @@ def encode(value: Any, protocol: int) -> bytes:
     if value is None:
         return _NULL[protocol]
     if kind is CommandError:
-        return _encode_error(value.text)
+        return encode_error(value.text)
     if kind is Status:
         return b"+%b\r\n" % value.text
     out: list[bytes] = []
@@ -82,7 +82,7 @@ def encode_errors(texts: list[str]) -> bytes:
     """Several error replies, given by their texts; at least one."""
     whole = "".join(texts)
     if "\r" in whole or "\n" in whole:
-        return b"".join([_encode_error(text) for text in texts])
+        return b"".join([encode_error(text) for text in texts])
     return b"-%b\r\n" % "\r\n-".join(texts).encode("latin-1", "replace")
 
 
@@ -162,10 +162,11 @@ def _status(out: list[bytes], value: Status, protocol: int) -> None:
 
 
 def _error(out: list[bytes], value: CommandError, protocol: int) -> None:
-    out.append(_encode_error(value.text))
+    out.append(encode_error(value.text))
 
 
-def _encode_error(text: str) -> bytes:
+def encode_error(text: str) -> bytes:
+    """An error reply, given by its text."""
     return b"-%b\r\n" % text.replace("\r", " ").replace("\n", " ").encode("latin-1", "replace")
 
 

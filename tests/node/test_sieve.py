@@ -64,8 +64,8 @@ def test_a_follower_asks_the_leader_a_few_times_and_not_for_each_command(shards:
 
 
 def test_reads_between_mistakes_see_the_writes_before_them(fleet: Fleet) -> None:
-    client = fleet[1].connect()
-    assert say(fleet, client, *between(["SET k v", *["GET k"] * 150]))[::2] == [b"OK", *[b"v"] * 150]
+    client = fleet[2].connect()
+    assert say(fleet, client, "SET k v", "PING", *between(["GET k"] * 3))[::2] == [b"OK", *[b"v"] * 3]
 
 
 @pytest.mark.parametrize("kind", [World, WorldOfFour])
@@ -78,16 +78,6 @@ def test_a_leader_logs_short_stretches_of_writes_and_mistakes_in_one_go(kind: ty
     replies = client.pipeline(*chain.from_iterable(stretches))
     assert replies[::5] == replies[2::5] == [b"OK"] * 60
     assert [side.shard.applied.index for side in world.node.sides] == [index + 1 for index in before]
-
-
-def test_a_leader_sifts_a_long_stretch() -> None:
-    world = World()
-    client = world.connect()
-    world.hold = True
-    assert not client.pipeline("NOSUCH", *between(["INCR n", "GET n"] * 75))
-    assert world.node.spreads.under_way
-    world.release()
-    assert client.replies()[1::2] == [each for count in range(1, 76) for each in (count, b"%d" % count)]
 
 
 def test_a_leader_that_is_cut_off_answers_no_read_between_mistakes(fleet: Fleet) -> None:
@@ -127,15 +117,13 @@ def test_a_client_that_goes_leaves_nothing_behind(fleet: Fleet) -> None:
     assert not fleet[2].node.spreads.under_way
 
 
-def test_mistakes_do_not_lift_the_limit_of_a_clients_replies() -> None:
-    world = World()
-    client = world.connect()
-    client("SET", "k", b"x" * 100_000)
+def test_mistakes_do_not_lift_the_limit_of_a_clients_replies(fleet: Fleet) -> None:
+    client = fleet[2].connect()
+    say(fleet, client, f"SET k {'x' * 100_000}")
     client("CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0")
-    client.ask(*between(["GET k"] * 400))
-    world.settle()
+    say(fleet, client, *between(["GET k"] * 400))
     assert client.closed
-    assert world.node.table.by_name[b"get"].calls < 200
+    assert fleet[2].node.table.by_name[b"get"].calls < 200
 
 
 @pytest.mark.parametrize("before", ["PING", "READONLY"])
