@@ -44,6 +44,7 @@ from redraft.node.session import NO_REPLY, Blocked, Session
 from redraft.node.split import AGAIN, Split
 from redraft.raft.ready import ReadState
 from redraft.resp.encoder import encode
+from redraft.resp.parser import pack_large
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard.entry import pack
 from redraft.shard.shard import UNKNOWN_OUTCOME
@@ -350,7 +351,7 @@ class Forwarding:
             # What it watches at another node, this one does not see.
             session.watch_dirty = True
         if request.is_internal:
-            add_internal(node, session, request.commands)
+            add_internal(node, session, request.commands, request.packed)
             node.desk.unblock(session, NO_REPLY)
         elif request.split is not None:
             session.begin_multi(request.split.queued)
@@ -563,15 +564,16 @@ class Writes(Protocol):
     table: CommandTable
 
 
-def add_internal(node: Writes, session: Session, commands: Iterable[list[bytes]]) -> None:
+def add_internal(node: Writes, session: Session, commands: list[list[bytes]], packed: bytes | None = None) -> None:
     """Put the log's own words into the open batch, whose replies a session gets. Those that bring keys are refused
-    where memory is all but full."""
+    where memory is all but full. `packed` is all of them in RESP, where that is known already."""
     for argv in commands:
         command, batch = node.table.lookup_logged(argv), node.shard.batch
         if command.denies_oom and not node.room.has_reserve():
             session.reply(CommandError(node.room.refusal))
         else:
-            node.shard.add_write(session.segment_for(batch), command, argv, 0)
+            data = packed if packed is not None and len(commands) == 1 else pack_large(argv)
+            node.shard.add_writes(session.segment_for(batch), command, [argv], 0, data)
             batch.is_urgent |= URGENT in command.traits
 
 

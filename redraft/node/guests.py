@@ -135,7 +135,7 @@ class Guests:
         self._unanswered[guest] = (sender, request)
         node.desk.outgoing[guest] = None
         if request.is_internal:
-            add_internal(node, guest, commands)
+            add_internal(node, guest, commands, packed)
         elif request.transaction:
             try:
                 # The other node may have heard earlier of the level that allows them.

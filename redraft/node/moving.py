@@ -16,6 +16,7 @@ from redraft.commands.slot_moves import MORE, pack_slots
 from redraft.ids import GroupId
 from redraft.node.move_carrier import COPIES, FOR_GOOD, Carrier, Host, Progress, is_sealed
 from redraft.node.move_pace import MovePace
+from redraft.node.move_parts import QUIET_FACTOR
 from redraft.node.slot_map import place_of
 from redraft.node.talks import Said, Steps, Talk, leads
 from redraft.resp.encoder import encode
@@ -26,7 +27,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("redraft.cluster")
 
 PREPARED_KEYS = 8192
-"""How many keys of a shard are indexed by slot in each Raft tick (4 ms), before slots move."""
+"""How many keys of a shard are indexed by slot in each Raft tick (4 ms), before slots move; more at a nearly idle
+node."""
 PAUSE_TICKS = 5
 """Raft ticks between an attempt that has failed and the next."""
 STUCK_TICKS = 100
@@ -115,7 +117,8 @@ class Moving:
         yet."""
         groups = {group for move in moves.values() for group in (move.source, move.to)}
         sides = [side for group in groups for side in self._node.sides[place_of(group) : place_of(group) + 1]]
-        return {side.shard.group for side in sides if side.shard.keyspace.prepare_slots(PREPARED_KEYS)}
+        keys = PREPARED_KEYS * (QUIET_FACTOR if self._pace.is_quiet() else 1)
+        return {side.shard.group for side in sides if side.shard.keyspace.prepare_slots(keys)}
 
     def _clear(self) -> None:
         """Delete the keys that finished moves have left behind, where this node leads: some at each Raft tick, unless

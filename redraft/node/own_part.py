@@ -35,6 +35,7 @@ if TYPE_CHECKING:
 
 NEWS_MS = 10_000
 """For this long after a change of leader, new clients may still have a map with the former leader."""
+BLOCK_SLOTS = 256
 
 
 class Side(Protocol):
@@ -70,8 +71,8 @@ class OwnPart:
         """Slots are other shards' now."""
         now_ms, before, self._owners = self._node.steady_ms, self._owners, self._node.slot_map.owners
         self._moved_ms = now_ms
-        for source, to in {*zip(before, self._owners, strict=True)}:
-            if source != to and (self._leads(source) or self._lost_ms(source) >= 0):
+        for source, to in _changes(before, self._owners):
+            if self._leads(source) or self._lost_ms(source) >= 0:
                 self._given_ms[to] = now_ms
 
     def places(self, command: Command, session: Session) -> list[int]:
@@ -118,6 +119,17 @@ class OwnPart:
 
     def _changed_ms(self) -> int:
         return max(self._moved_ms, *[side.leadership.changes.another_ms for side in self._node.sides])
+
+
+def _changes(before: list[int], after: list[int]) -> set[tuple[int, int]]:
+    """From which places to which others slots have gone. Commands wait meanwhile, so blocks that are equal are passed
+    over: to look at each slot would take a millisecond."""
+    pairs: set[tuple[int, int]] = set()
+    for start in range(0, len(before), BLOCK_SLOTS):
+        old, new = before[start : start + BLOCK_SLOTS], after[start : start + BLOCK_SLOTS]
+        if old != new:
+            pairs.update(zip(old, new, strict=True))
+    return {(source, to) for source, to in pairs if source != to}
 
 
 def _may_be_twice(command: Command) -> bool:

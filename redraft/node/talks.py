@@ -20,7 +20,7 @@ from redraft.node.guests import NO_LIMITS
 from redraft.node.session import Session
 from redraft.node.slot_map import place_of
 from redraft.resp.encoder import ENCODED_OK, encode
-from redraft.resp.parser import RequestParser
+from redraft.resp.parser import RequestParser, pack_large
 
 if TYPE_CHECKING:
     from redraft.clock import Clock
@@ -101,6 +101,7 @@ class Line:
         """Have a word put into the shard's log."""
         request = ForwardedRequest(self._session, [argv])
         request.is_internal = request.writes = True
+        request.packed = pack_large(argv)
         self._side.forwarding.forward(request)
         self._side.stir()
         self._side.forwarding.step()  # at once: nothing else may wake this node before the next Raft tick
