@@ -108,6 +108,24 @@ def test_nothing_is_said_of_shards_that_rest(fleet: Fleet) -> None:
     assert said == {0, 1}
 
 
+def test_one_frame_each_way_renews_the_leases_of_all_shards_that_are_awake() -> None:
+    fleet = Fleet(world=WorldOfFour)
+    fleet.elect()
+    lead(fleet, 1, 1, 1, 1)
+    know_each_other(fleet)
+    fleet.cut(3)
+    leader = fleet[1].node
+    fleet[1].clock.ns += 20 * RAFT_TICK_MS * 1_000_000
+    assert [side.leadership.permission() for side in leader.sides] == [None] * 4
+    leader.raft_tick()
+    sent = []
+    for _ in range(5):
+        fleet.tick_all()
+        sent += [(sender, to) for sender, to, _ in fleet.frames]
+    assert sent == [(1, 2), (2, 1)]
+    assert None not in [side.leadership.permission() for side in leader.sides]
+
+
 def test_when_a_leaders_node_dies_others_lead_its_shards(fleet: Fleet) -> None:
     """Nobody asks for anything meanwhile."""
     fleet.kill(2)
