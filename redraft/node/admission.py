@@ -1,6 +1,6 @@
 """What may run now: the refusals that come before a command is looked at any further (server.c, processCommand).
 
-They are the same for a command that is executed here, passed on or queued: whoever routes asks here first.
+They are the same for a command that is executed here, passed on or queued: every route checks them first.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Commands at a node that may not serve data: it does not lead, or is not sure that it does.
 
 The `resolver` decides which of them need another node. This module gathers the commands that a client has sent in
-a row and that can go together, since they then cost one message each way, or one question for all. Reads go with a
-command for the leader that stands before or behind them, which costs less than to go apart. A command that may wait
-goes alone; a read that does (XREAD) waits here, where it outlives the leader.
+a row and that can go together, since they then cost one message each way, or one question for all. Reads that stand
+before or behind a command for the leader go with it, which is cheaper than a request of their own. A command that may
+block goes alone; a blocking read (XREAD) blocks at this node, so a change of leader does not end it.
 """
 
 from __future__ import annotations
@@ -74,8 +74,8 @@ class Away:
         self._node = node
 
     def route(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> None:
-        """Look at commands that the session sent, in order; what cannot be looked at yet goes to its backlog. `packed`
-        is as the router's."""
+        """Look at commands that the session sent, in order; what cannot be looked at yet goes to its backlog. For
+        `packed` see `Router.route`."""
         node = self._node
         if session.plain and node.plain and self._route_run(session, commands, packed):
             return

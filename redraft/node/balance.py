@@ -2,15 +2,16 @@
 
 Theory. A leader has most of a shard's work, and elections know nothing of each other: after a start, or a node's death,
 one node may lead everything. So each shard has a *home*, which follows from the config table (`cluster.spread`). A
-leader elsewhere hands over to the home, once it has led for a while and the home has what is committed. Nothing is
-decided together, and nothing is kept: whoever leads knows it.
+leader elsewhere hands over to the home, once it has led for a while and the home has what is committed. The nodes need
+not agree on anything or store anything: each leader computes the home itself.
 
 When a leader is lost, the home that the shard would have without it stands for election first. With many shards chance
 alone would have some wait for a second election.
 
-One shard has no home: it stays where it is.
+In a cluster with only one shard, leadership stays where it is.
 
-Invariant: a node that hands over has led for `SETTLED_NS`, so a home that comes and goes costs no more than that.
+Invariant: a node that hands over has led for `SETTLED_NS`, so an unstable home causes at most one hand-over in that
+time.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ SETTLED_NS = 10_000_000_000
 """How long a node leads a shard before it hands that over, and how long it waits until it tries again."""
 
 LOOK_TICKS = 5
-"""Raft ticks between two looks at all shards."""
+"""Raft ticks between two checks of all shards."""
 
 
 class Side(Protocol):
@@ -73,7 +74,7 @@ class Balance:
         out."""
 
     def homes(self, without: NodeId = NO_NODE) -> dict[GroupId, NodeId]:
-        """The node that should lead each shard, if one node cannot."""
+        """The node that should lead each shard, leaving out the node `without`."""
         table = self._node.config.table
         if self._homes[0] != table.version:
             self._homes = table.version, {}
@@ -99,7 +100,7 @@ class Balance:
                 self.hand_over(side)
 
     def hand_over(self, side: Side) -> None:
-        """Have a shard's home lead it, if this node leads it and the home can."""
+        """Hand a shard that this node leads over to its home, if the home is up to date and its clock is right."""
         raft = side.shard.raft
         home = self.homes().get(side.shard.group, raft.id)
         is_ready = any(heir == home and match >= raft.commit_index for match, heir in side.leadership.heirs(raft))

@@ -1,9 +1,9 @@
 """Clients whose commands wait: BLPOP and its kin, XREAD BLOCK.
 
-Theory. The wait itself is replicated state (`keyspace.waiters`); here is which session it belongs to, and what ends it
-early: its time is over, CLIENT UNBLOCK, or the client is gone. These are writes too (REDRAFT UNBLOCK), because the
-element that is pushed at the same moment goes to this client or to another according to the log. A session that was
-closed has its UNBLOCK in the log before any later push, so it takes nothing with it.
+Theory. The wait itself is replicated state (`keyspace.waiters`); this module knows which session it belongs to, and
+what ends it early: its time is over, CLIENT UNBLOCK, or the client is gone. These are writes too (REDRAFT UNBLOCK),
+because the element that is pushed at the same moment goes to this client or to another according to the log. A session
+that was closed has its UNBLOCK in the log before any later push, so no element is popped for it.
 
 A wait is named by a token that is drawn before the command is proposed, so that it can be ended at any time. A blocked
 XREAD is in no log, and is ended at once.
@@ -13,10 +13,10 @@ by the next leader, and give its element to a client of the last one. So the ses
 log*: until its wait is served, or until the next leader has ended all waits of earlier terms, which it does before
 anything else. Then nothing can be lost any more, and nothing was taken: the session's command is looked at again, as if
 the client had sent it again with what is left of its time, and waits at the next leader in its old place. A session
-whose leader is another node follows the log of its own node in the same way; where that has none of the shard, the
-node that has led follows it for the session's guest, and answers, or has it ask the next leader. If the log says
-nothing in time, neither does this node know; nor does it if a snapshot takes the place of the part of the log that may
-have said it.
+whose leader is another node follows the log of its own node in the same way; if that node does not hold the shard, the
+former leader follows the log for the session's guest, and either answers or refuses the request, which then goes to the
+next leader. The client is told that the outcome is unknown if the log does not tell it in time, or if a snapshot
+replaces the part of the log that may have told it.
 
 Invariant: a session is in `_sessions` exactly while it is blocked by this module; those that follow the log are in
 `_following` too.
@@ -100,7 +100,7 @@ class Asked(NamedTuple):
 
 
 class Blocking:
-    """The blocked clients of one node."""
+    """The clients of one node that block on one shard."""
 
     def __init__(self, node: Host) -> None:
         self._node = node
@@ -220,7 +220,7 @@ class Blocking:
         return token in self._following
 
     def _begin_again(self, token: int, waiter: Waiter | None = None) -> None:
-        """A wait has ended without anything: look at its command once more, behind whatever leader there is. `waiter`:
+        """A wait has ended without a reply: route its command again, to whichever node leads now. `waiter`:
         what the wait was, if it had begun."""
         asked = self._asked.get(token)
         session = self._forget(token)
@@ -229,7 +229,7 @@ class Blocking:
         if asked is not None and asked.ends is not NO_REPLY:
             self._node.desk.unblock(session, asked.ends)
             return
-        if asked is None or session.is_guest:  # what it said of an earlier state, its node does not know
+        if asked is None or session.is_guest:  # a guest's own node cannot repeat the command as it stands now
             self._node.desk.unblock(session, CommandError(errors.UNBLOCKED_BY_CHANGE))
             return
         passed_ms = (self._node.clock.monotonic_ns() - asked.since_ns) // 1_000_000
@@ -246,8 +246,8 @@ class Blocking:
         return self._elsewhere.pop(token, NO_REPLY)
 
     def follow_log(self, session: Session, token: int, term: Term, asked: Asked, ended: Any = NO_REPLY) -> None:
-        """A session's blocking command was given to a leader in a term, and that leader is lost: go on by the log,
-        which may have said already how it `ended`."""
+        """A session's blocking command was given to a leader in a term, and that leader is lost: follow the log.
+        `ended` is the reply that the log has brought already, if any."""
         node = self._node
         self._sessions[token] = session
         self._asked[token] = asked
@@ -312,7 +312,7 @@ class Blocking:
         return self._sessions.pop(token, None)
 
     def _end(self, token: int, reason: bytes) -> None:
-        """End a wait before it is served, if it is not served first: TIMEOUT, ERROR or CHANGE."""
+        """End a wait early, unless it is served first. `reason` is TIMEOUT, ERROR or CHANGE."""
         keyspace = self._node.shard.keyspace
         waiter = keyspace.waiters.by_token.get(token)
         reply = CommandError(errors.UNBLOCKED) if reason == b"ERROR" else NIL_ARRAY
@@ -321,13 +321,13 @@ class Blocking:
             self._finish(token, reply)
             return
         if token in self._asked:
-            self._end_later(token, reply)  # where this node leads no more before that is logged
+            self._end_later(token, reply)  # in case this node loses leadership before the UNBLOCK is logged
         self._node.shard.add_write(None, self._unblock, [b"REDRAFT", b"UNBLOCK", b"%d" % token, reason], 0)
         self._node.stir()
 
     def end_and_tell(self, session: Session, asker: Session, *, by_error: bool) -> bool:
-        """End a session's wait by an entry, which tells another session whether it did or an element came first; False
-        where the log has nothing to say about what the session waits for."""
+        """End a session's wait by a log entry, whose reply tells `asker` whether it ended the wait or an element came
+        first. Returns False if no entry from this node can end the wait."""
         token = next((token for token, each in self._sessions.items() if each is session), 0)
         shard = self._node.shard
         waiter = shard.keyspace.waiters.by_token.get(token)
@@ -364,7 +364,7 @@ class Blocking:
 
 
 def end_early(desk: Desk, session: Session, *, by_error: bool) -> bool:
-    """End what a session is blocked by, as if its time were over or with an error; False where that cannot be."""
+    """End a session's wait, as by a timeout or with an error. Returns False if it has no wait that can be ended."""
     blocked = session.blocked
     if blocked is None or blocked.on_timeout is None:
         return False

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 MOST_SHARE_BYTES = 4 << 10
 """A client that sends more at once has a request of its own."""
 MOST_BYTES = 256 << 10
-"""A bundle takes no more writes than this."""
+"""A bundle takes no further writes once it has this many bytes."""
 _PACKED = itemgetter(2)
 """The bytes of a share."""
 

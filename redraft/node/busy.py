@@ -2,15 +2,15 @@
 
 Theory. A script runs within a tick, and nothing else does. But it says now and then that it is at work (`step`), and
 when it has taken too long the server looks at its sockets from there: clients are answered BUSY, and may end the
-script, or the node. Nothing of the node is touched but their own sessions. A client that is owed something, or has sent
-what is still to be looked at, waits: replies stay in order.
+script, or the node. Only their sessions are touched, nothing else of the node. A client that is owed something, or has
+sent what is still to be looked at, waits: replies stay in order.
 
 Other nodes hear nothing from this one meanwhile, and its pulse excuses it as it does for any long command (`liveness`).
 That ends when a node has stood still for `node-stall-timeout`; a script that is at work does not stand still.
-What other nodes pass on waits for the script's end; only SCRIPT KILL is looked for before (`overhear`).
+Forwarded commands wait for the script's end; only SCRIPT KILL and FUNCTION KILL take effect earlier (`overhear`).
 
 A node that is to stop lets scripts come to their end, but not those that have taken long, nor any where SHUTDOWN NOSAVE
-was said. Then nothing is done of the script, though it may have written (`gives_up`).
+was said. Such a script has no effect, though it may have written (`gives_up`).
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _KILLS = pack((b"SCRIPT", b"KILL")), pack((b"FUNCTION", b"KILL"))
 PATIENCE_NS = 1_000_000_000
 """A node that is to stop ends a script that has taken so long."""
 LOOK_NS = 10_000_000
-"""How often a script that takes long has the sockets looked at."""
+"""How often the sockets are polled while a script takes long."""
 
 
 class RunsCommands(Protocol):
@@ -104,7 +104,7 @@ class Busy:
         self._began_ns = self._next_look_ns = self._progressed_ns = 0
 
     def begin(self, call: list[bytes], has_written: Callable[[], bool] | None = None) -> None:
-        """A script begins, by a client's call; one that only reads if it cannot tell whether it has written."""
+        """A script begins with a client's `call`. `has_written` is None for a read-only script."""
         self._call = call
         self._is_read = has_written is None
         self._has_written = has_written or _no
@@ -189,12 +189,12 @@ class Busy:
         self._killed = True
 
     def may_read(self, session: Session) -> bool:
-        """Whether a client can be answered now, behind all that it was answered before."""
+        """Whether a client's socket may be read now: it is owed no earlier reply, so an answer would be in order."""
         has_pending = session.is_owed() or session.blocked is not None or session.out
         return session.link is None and not has_pending and not (self._is_read and session.id == self.caller)
 
     def receive(self, session: Session, data: bytes) -> None:
-        """Bytes have come from a client that may be read."""
+        """Answer what a client has sent while the script runs; `may_read` must hold for it."""
         parser = session.parser
         commands = parser.feed(data)
         while True:

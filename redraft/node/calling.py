@@ -58,7 +58,7 @@ class RemovedError(OutcastError):
 
 
 class Caller(Protocol):
-    """The node in whose name another one is called. The process of its pulse calls in its name, too."""
+    """The node that dials, as the handshake needs it. Its pulse process dials in its name, too."""
 
     @property
     def id(self) -> NodeId: ...
@@ -80,14 +80,14 @@ class Caller(Protocol):
         """Whether the cluster may have nodes of versions that know no introductions."""
 
     def refusal(self, peer: NodeId, incarnation: str, run_id: str) -> str:
-        """Why the one that has answered is not the one that is called; empty if it is."""
+        """Why the process that has answered is not accepted as the node `peer`; empty if it is."""
 
     def on_accepted(self, peer: NodeId) -> None:
         """The other node has let this one in. Raises StorageError."""
 
 
 class NodeCaller:
-    """A node that calls."""
+    """The `Caller` for the node's main process."""
 
     def __init__(self, node: Host) -> None:
         self._node = node
@@ -158,7 +158,8 @@ class Call:
         self._caller.on_accepted(self._peer)
 
     def on_answered(self, reply: object) -> list[bytes]:
-        """The greeting was answered: the second command. Raises GreetingError."""
+        """The greeting was answered: check the other node's proof, and return the second command. Raises
+        GreetingError."""
         caller = self._caller
         parts = 3 if self._told is None else 4
         if not isinstance(reply, list) or len(reply) != parts or not all(isinstance(word, bytes) for word in reply):

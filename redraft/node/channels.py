@@ -1,7 +1,7 @@
 """Channels: who listens to which, and what is published (Redis: pubsub.c).
 
 Theory. There are three kinds: channels that a client subscribes to by name, patterns of such names, and shard channels,
-which are a world of their own. One code serves them all; what differs is the words that clients are told.
+whose names are separate from the others. One code serves them all; what differs is the words that clients are told.
 
 A message is for those who listen at this moment, and is kept for nobody: it reaches each client once or, if its
 connection or a link between nodes breaks, never. It does not pass through the log. The node that a client publishes at
@@ -9,7 +9,7 @@ gives it to its own clients and to every other node, over links that keep their 
 everywhere in the order in which it sent them. Those of its scripts start at a leader (see `message_order`).
 
 A message is encoded once for each protocol, not for each subscriber, and all of them hold the same bytes. Sending is
-what takes time, so those who get it are handed out a few hundred a tick (`Desk.send_soon`).
+what takes time, so a tick sends to a few hundred subscribers only (`Desk.send_soon`).
 
 Invariant (`check`): a session has subscriptions exactly while it listens to something, and is listed at each of those.
 """
@@ -109,7 +109,7 @@ class Channels:
         self.publish_here(SHARD if published.sharded else NAMED, published.channel, published.message)
 
     def publish_here(self, kind: ChannelKind, channel: bytes, message: bytes) -> int:
-        """Bring a message to those who listen at this node; how many subscriptions they have to it. O(their number),
+        """Deliver a message to this node's subscribers. Returns how many subscriptions got it. O(their number),
         and for a channel that is named O(patterns of all clients) besides."""
         count = 0
         listeners = self._listeners[kind].get(channel)

@@ -25,11 +25,11 @@ class ClockWord(msgspec.Struct, frozen=True, array_like=True):
 
     wall_ms: Milliseconds
     steady_ms: Milliseconds
-    """The monotonic one, whose beginning means nothing."""
+    """The sender's monotonic clock; only differences mean anything."""
     state_ms: Milliseconds = 0
     """The sender's estimate of the state's time; 0 if it has none."""
     is_wrong: bool = False
-    """Whether it takes its wall clock to be wrong."""
+    """Whether the sender takes its own wall clock to be wrong."""
     epoch: int = 0
     """The term in which the state's time was set, as the sender knows it."""
     states: list[StateWord] = []

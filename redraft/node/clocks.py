@@ -1,13 +1,13 @@
-"""The wall clocks of the cluster's nodes, as one node knows them; and the time of the state, which they lead.
+"""The wall clocks of the cluster's nodes, as one node knows them; and the state's time, which follows them.
 
 Each node tells every other a few times a second what its clocks show (`ClockWord`): the wall clock, the monotonic one,
-and what it takes the state's time to be. Of another node's monotonic clock the least delay of late is kept
-(`FollowedClock`); its wall clock is that and what it was ahead of it in the newest word, so that a jump is known at
-once. A node that was not heard for a while says nothing.
+and what it takes the state's time to be. A node estimates another's monotonic clock from the least delayed of its
+recent reports (`FollowedClock`). It adds the distance between the two clocks in the newest report to get the wall
+clock, so a jump is known at once. The clocks of a node that was not heard for a while do not count.
 
 The majority's time is a span: a majority of voters show its beginning or later, and a majority its end or earlier.
 Where all are known and their number is odd, both ends are the median. With fewer clocks known than a majority has,
-nothing is said; with two that differ, nobody can tell which is right, and what lies between is let be.
+there is no span; with two that differ, nobody can tell which is right, and any time between them is accepted.
 
 The state's time (`shard.state_clock`) goes on from leader to leader. The leader slews it towards that span.
 It is *set*, a leap forward, in these cases only:
@@ -26,8 +26,8 @@ on.)
 
 Else a difference that a majority wants stays for as long as it takes to slew it away: an hour for a thousand hours.
 That is rare (the clocks of most nodes were wrong and set at once); it is told in the log and by INFO,
-`state_clock_offset_ms`, and stopping all nodes and starting them again ends it, forward. The other way would break each
-time to live, which counts more.
+`state_clock_offset_ms`, and stopping all nodes and starting them again ends it if the state's time is behind. A leap
+while the cluster runs would falsify every time to live, which is worse.
 
 A node whose wall clock is outside that span by more than a second, for two seconds, says so, and does not lead while
 another can: it hands over to a voter that is up to date and whose clock is right, and stands for election later than
@@ -173,15 +173,15 @@ class Clocks:
         self.is_wrong = False
         """Whether this node's wall clock has been off for a while by more than a second."""
         self._as_it_seems_ns = 0
-        """When that last seemed to be otherwise."""
+        """When a measurement last agreed with `is_wrong`."""
         self._follows_until_ns = 0
         """Until when the state's time may still follow the clocks forward, since it was set."""
         self._not_ahead_ns = 0
         """When the clock of this node, if it is alone, was seen last not to be ahead of the state's time."""
         self._hands_over_ns = 0
-        """The time from which on this node may hand over again."""
+        """The earliest time at which this node may try to hand over again."""
         self._again_ns = AGAIN_NS
-        """How long it pauses after the next attempt."""
+        """The pause after the next attempt to hand over."""
         self._state_told = False
 
     # The state's time.
@@ -227,7 +227,7 @@ class Clocks:
         span = self._span(now_ns)
         return self._node.clock.now_ms() * MS if span is None else span.low_ns
 
-    # The others.
+    # The clocks of other nodes.
 
     def word(self) -> ClockWord:
         """What this node tells of its clocks."""
@@ -291,7 +291,7 @@ class Clocks:
         known = self._peers.get(peer)
         return known is not None and known.is_wrong
 
-    # What follows.
+    # Acting on the clocks.
 
     def tick(self) -> None:
         """A Raft tick: look at all clocks, and tell the others of those here."""

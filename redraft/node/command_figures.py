@@ -12,7 +12,7 @@ from typing import Any
 from redraft.commands.command import LONGEST_BITS, Command
 
 FIRST_BITS = 10
-"""Redis tells all calls of less than 2**10 ns together: as those of a microsecond."""
+"""Redis counts all calls of less than 2**10 ns as calls of one microsecond."""
 
 
 def public(commands: Iterable[Command]) -> Iterator[Command]:
@@ -24,7 +24,7 @@ def public(commands: Iterable[Command]) -> Iterator[Command]:
 
 
 def called(commands: Iterable[Command]) -> Iterator[Command]:
-    """The commands and sub-commands that were called since the last CONFIG RESETSTAT."""
+    """The commands and sub-commands that this node has executed since the last CONFIG RESETSTAT."""
     return (each for each in public(commands) if each.calls)
 
 
@@ -55,7 +55,7 @@ def latencystats(commands: Iterable[Command], percentiles: Iterable[str]) -> dic
 
 
 def percentile_ns(took: list[int], percent: float) -> float:
-    """Within what time that share of the calls was over."""
+    """The time within which `percent` of the calls were over."""
     rank = sum(took) * percent / 100
     longest = 0.0
     for bits, calls in enumerate(took):

@@ -1,8 +1,8 @@
 """One way to put a node together: for the server, the simulator and the tests.
 
 Theory. A machine hands in all that differs: settings, a clock, a source of chance (`new_node`), the logs of its groups
-and the images of its shards (`add_groups`), and a way to make things durable (`begin_to_serve`). What a machine wants a
-node to know before it has data (where the others are, what they remember of it) is set between the first two.
+and the images of its shards (`add_groups`), and a way to make things durable (`begin_to_serve`). Between the first two
+calls it sets what the node must know before it has data: where the other nodes are, and what it remembers of them.
 
 The file is long because it names every part of a node, in the order in which they need each other.
 """
@@ -92,8 +92,8 @@ log = logging.getLogger("redraft.node")
 NOTHING = Ownership(())
 """The slots that a newly added shard owns."""
 TABLE_STEPS = 3
-"""A node that is alone founds its table, announces what its version knows, and may use it: before its first client
-comes, who would be refused what is newer than the first version."""
+"""The changes of the config table that a lone node makes before it serves: it founds the table, announces its feature
+level, and raises the table to it. Otherwise its first clients would be refused newer commands."""
 
 
 class Stored(NamedTuple):
@@ -113,7 +113,7 @@ class MakeShard(Protocol):
 
 
 def new_node(settings: Settings, clock: Clock, random: Random, table: CommandTable) -> Node:
-    """A node without data, which it gets by `add_groups`. It has a command table of its own, like this one."""
+    """A node without data, which it gets by `add_groups`. It gets its own copy of `table`."""
     node = Node(settings, clock, random, table)
     node.members = Members(node)
     node.resting = Resting(node)
@@ -171,7 +171,7 @@ def make_side(node: Side) -> None:
 
 
 class OpenShard(Protocol):
-    """Makes room on a machine's disk for a shard that is new, whose log begins with some members."""
+    """Creates the log and the image of a new shard, whose first members are `conf`."""
 
     def __call__(self, group: GroupId, conf: ConfState) -> tuple[LogStorage, Stored]: ...
 
@@ -250,8 +250,8 @@ def add_groups(
 
 
 def _first_conf(config: ConfigGroup, group: GroupId) -> ConfState:
-    """The members that the log of a shard begins with that was added to the cluster: those that it was to have first,
-    whoever has joined or left since. A node that is all that is left of its cluster begins it alone."""
+    """The first members of a shard that was added to the cluster: those that the table named when it was added, whoever
+    has joined or left since. A node that is all that is left of its cluster begins it alone."""
     if [*config.table.nodes] == [config.raft.id]:
         return ConfState(voters=(config.raft.id,))
     first = next(table for table in config.tables if group in table.shards)
@@ -260,7 +260,7 @@ def _first_conf(config: ConfigGroup, group: GroupId) -> ConfState:
 
 
 def _add_switch(node: Node) -> None:
-    """The cluster has several shards: commands go to that of their keys from now on."""
+    """The cluster has several shards: from now on each command goes to the shard of its keys."""
     switch = Switch(node)
     node.switch = switch
     for side in node.sides:
@@ -269,7 +269,7 @@ def _add_switch(node: Node) -> None:
 
 
 def _join_in(node: Node, side: Side) -> None:
-    """Have a side take part that was made while the node serves."""
+    """Connect a side that was made while the node serves to the node's other parts."""
     assert node.switch is not None
     side.front = node.switch
     side.scripts.check_keys = partial(node.switch.check_keys, side.place)
@@ -290,7 +290,7 @@ def _join_in(node: Node, side: Side) -> None:
 
 
 def _add_shard(node: Side, shard: Shard, storage: ShardStorage) -> None:
-    """Give what `make_side` has made its data."""
+    """Give a side its shard, and make the parts that need the shard."""
     node.shard = shard
     node.replica = Replica(node, shard, storage)
     node.watches = Watches(shard.keyspace, node.table)
@@ -356,8 +356,9 @@ def _follow_changes(settings: Settings, followers: dict[Callable[[], None], tupl
 
 
 def _follow_password(node: Node) -> None:
-    """New connections must authenticate from now on, or need not; those that are in stay in, as in Redis. So do links,
-    where the password is their secret too; one that breaks is made again when both nodes have the same."""
+    """`requirepass` has changed. It applies to new connections; authenticated ones stay, as in Redis. Where the
+    password is the links' secret too, open links stay, and one that breaks is made again once both nodes have the same
+    password."""
     node.cluster = node.cluster._replace(password=node.settings.requirepass)
     if not node.cluster.secret and not node.shard.raft.is_alone:
         log.warning("without cluster-secret the password is the secret of the links: set it on all nodes now")

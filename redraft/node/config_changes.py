@@ -1,9 +1,9 @@
-"""Changes of the config table that this node asks for: until it sees in its own copy what became of each.
+"""Changes of the config table that this node has proposed, until its own copy of the table shows their outcome.
 
 Any node may ask. It sends the proposal to the config group's leader, again and again until the entry is applied here: a
 leader logs each proposal once only, so asking twice does no harm, and no answer needs to find its way back. Where
-it does not reach that leader it asks all that it reaches, and they pass the proposal on: when two nodes came back under
-other addresses, each may know only where the third is, which knows both.
+it does not reach that leader it asks all nodes that it reaches, and they pass the proposal on: when two nodes came back
+under other addresses, each may know only where the third is, which knows both.
 
 Invariant: the outcome of a change is reported once.
 """

@@ -32,8 +32,8 @@ class Copier(Protocol):
         CommandError."""
 
     def keep(self, session: Session, group: GroupId) -> None:
-        """Keep a copy of a shard's image until the session ends or asks for another, and answer with what it is of and
-        its files. Raises CommandError."""
+        """Keep a copy of a shard's image until the session ends or asks for another, and answer with the log entry that
+        it reflects and its files. Raises CommandError."""
 
     def read(self, session: Session, name: str, offset: int, size: int) -> None:
         """Answer with bytes of a file of that copy. Raises CommandError."""

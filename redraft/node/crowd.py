@@ -1,8 +1,8 @@
 """Reads that many clients have sent alike: executed in one go, which costs half of one after the other.
 
-By themselves neighbours in a batch are one run (`shard.batch`). Reads are in no batch, so they are gathered here: at a
-node that does not lead until it is known how new they must be (`reads`), at one that does until the tick has read what
-there is (`take`). Whether it may still serve them is looked at when they are executed, never before.
+Equal writes that follow each other in a batch form one run anyway (`shard.batch`). Reads are in no batch, so they are
+gathered here: at a follower until it knows how new its data must be (`reads`), at the leader until the tick has read
+all input (`take`). The node checks that it may still serve them when it executes them, never before.
 
 Invariant (`check`): a session that waits here is blocked, and waits here once.
 """
@@ -54,7 +54,7 @@ class Host(Protocol):
 
 
 class Crowd:
-    """The reads that wait for each other at one node."""
+    """The reads of one shard that this node gathers to execute them together."""
 
     def __init__(self, node: Host) -> None:
         self._node = node

@@ -1,6 +1,6 @@
 """The desk: who is connected to a node, who waits for what, and whose replies are ready.
 
-Theory. A session's commands are looked at by the router; everybody else who has to do with sessions comes here. To
+Theory. A session's commands are looked at by the router; all other parts reach sessions through the desk. To
 *block* a session is to look at nothing more that it sends until it is *unblocked*, with the answer to what blocked it.
 It then goes on, but not at once (`wake`): whoever unblocks it may stand in the middle of what the router is doing.
 Nobody but the desk sets or clears `Session.blocked` (`tests/test_owners.py`).
@@ -26,9 +26,9 @@ from redraft.settings import Settings
 
 _NOTHING = (encode(NIL_ARRAY, 2), encode(NIL_ARRAY, 3))
 HELD = Blocked("leader")
-"""Why a session is blocked that `Desk.hold` was called for."""
+"""The value of `Session.blocked` after `Desk.hold`."""
 SENT_SOON = 512
-"""How many sessions a tick hands out of those that `send_soon` was told of: some milliseconds of sending."""
+"""How many sessions a tick moves from `soon` to `outgoing`: some milliseconds of sending."""
 
 
 class Desk:
@@ -56,7 +56,7 @@ class Desk:
         self.woken: dict[Session, None] = {}
         """Sessions that are not blocked any more, and are to go on, in order."""
         self.is_crowded = False
-        """Whether many clients have sent something at once: then it pays to look whether they ask alike."""
+        """Whether many clients have sent something at once: then it pays to execute equal reads together (`crowd`)."""
         self.moments: Iterator[int] = count(1)
         """Numbers that tell in which order bytes came in and permissions were made (`permission`)."""
         self._next_id = 1
@@ -120,7 +120,7 @@ class Desk:
         self.outgoing[session] = None
 
     def follow_query_buffer_limit(self) -> None:
-        """The setting has changed."""
+        """Apply a new `client-query-buffer-limit` to all clients."""
         for session in self.clients.values():
             session.parser.query_buffer_limit = self._settings.client_query_buffer_limit
 
@@ -138,7 +138,7 @@ class Desk:
             guests[guest](guest)
 
     def take_outgoing(self) -> dict[Session, None]:
-        """The sessions whose clients are to be sent something, in order; from now on others are gathered."""
+        """Empty `outgoing`, and return the sessions whose clients are to be sent something, in order."""
         taken, self.outgoing = self.outgoing, {}
         for part in self.parts.values():  # what these are answered, this node reads itself
             taken.pop(part, None)
@@ -172,7 +172,7 @@ class Desk:
     # Blocking.
 
     def block(self, session: Session, blocked: Blocked) -> None:
-        """Execute nothing more of a session until `unblock`. One that is blocked waits on for the same thing."""
+        """Execute nothing more of a session until `unblock`. If it is blocked already, this continues the same wait."""
         blocked.is_given_up = session.blocked is not None and session.blocked.is_given_up
         session.blocked = blocked
         if blocked.deadline_ns is not None and blocked.on_timeout is not None:

@@ -1,8 +1,8 @@
-"""Writes that need room are refused before the disks are full, for a node that cannot write stops.
+"""Writes that need room are refused before the disks are full, since a node that cannot write stops.
 
 Theory. Where disks are alike they are full at about the same time, and a cluster without a majority serves no reads
 either. So each node tells the others when less than `disk-reserve` is free on its disk. A leader takes writes that need
-room only while it reaches a majority that has some: what one node lacks is not worth a refusal, since the others go on
+room only while it reaches a majority with free space: one full disk is no reason to refuse, since the other nodes go on
 without it. What needs no room, as DEL and reads, is always taken; so is what was let in before.
 
 What is in the log and not in the image yet is written once more by the next flush, and when files of the log are merged
@@ -12,7 +12,7 @@ may be no room for the flush, which would stop the node: then it waits for some.
 
 `node.room` refuses, as it does where memory is full.
 
-Invariant: a shard's room is looked at anew when this changes.
+Invariant: a shard's room is recomputed whenever `Room.lacks_disk` changes.
 """
 
 from __future__ import annotations

@@ -1,18 +1,18 @@
-"""Who is let in: what becomes of a node that has proved to know the secret (`peer_greeting`).
+"""Whether another node is let in, once it has proved that it knows the secret (`peer_greeting`).
 
-It may be of the cluster no more, or have lost its data: it is told so, and stops. It may be one that nobody has
+That node may have been removed, or have lost its data: it is told so, and stops. It may be one that nobody has
 admitted. And it may be there already: a directory that was copied and started beside the first is the same node twice,
 with one vote that is given twice and one log that is acknowledged twice. Each process draws a name, its *run id*, when
-it starts; of two processes of one node the one that has the place here keeps it while it is heard, and the other is
+it starts; of two processes of one node the one that has a link to here keeps it while it is heard, and the other is
 told to stop.
 
 Whether a node is alive cannot be told from its connection, which may outlast its machine, nor from what arrives, which
 may have been on its way for long. So nodes send each other *beats*, twice a second, and echo them at once: an echo
 proves that its sender was there after the beat had left. A process that arrives while another one has a link waits
 until that one has echoed a beat sent long enough after the arrival: then both are there at once, and it is refused. Or
-until no new echo has come for long enough: then it is not there. The latter is counted in this node's own ticks: after
-a pause, what was sent meanwhile has not been read yet. A node that was started again has broken its connections, and
-does not wait.
+it waits until no new echo has come for long enough: then the other one is gone. The latter is counted in this node's
+own ticks: after a pause, what was sent meanwhile has not been read yet. A node that was started again has broken its
+connections, and does not wait.
 
 Nodes also tell each other which processes they hear, so that two copies which are heard by different nodes (the network
 is cut between some, or it was when the second started) are found out as soon as those hear each other. Then the process
@@ -246,8 +246,8 @@ class Door:
         self.now += ticks
 
     def ticks_to_due(self) -> int:
-        """Which Raft tick from now on is the next that must be taken: the one after the next beat is due, since it will
-        mostly have left by then with something else; unless somebody waits."""
+        """In how many Raft ticks the door must tick again: 1 while a process waits, else one tick after the next beat
+        is due, since the beat mostly leaves earlier with other messages."""
         return 1 if self._contenders else max(1, self._beat_due + 1 - self.now)
 
     def tick(self) -> None:
@@ -286,7 +286,7 @@ class Door:
             log.warning("node %d at %s is heard again", peer, address)
 
     def is_silent(self, peer: NodeId) -> bool:
-        """Whether nothing has proved for two seconds that a node is there, though it has a link to here."""
+        """Whether a node that has a link to here has echoed no beat for `SILENCE_MS`."""
         return peer in self._silent
 
     def on_frame(self, sender: NodeId, frame: Frame) -> None:
@@ -302,7 +302,7 @@ class Door:
             link.alive_at, link.alive_ns = at, self._beats_ns.get(at, link.alive_ns)
             link.silent_from = self.now  # however late it is, later echoes may follow it
         if frame.run_ids is not None:
-            # Of itself it cannot know.
+            # A node's report about itself proves nothing.
             run_ids = {peer: run_id for peer, run_id in frame.run_ids.items() if peer != sender}
             self._said[sender] = _Said(run_ids, link.alive_at)
         if self._contenders:

@@ -2,7 +2,7 @@
 
 Theory. What a client was answered is on a majority's disks already; these commands tell of more than that. The leader
 knows what each other node has durable, since followers acknowledge entries after their fsync, and it knows where the
-client's last write stands in the log. A client that has written nothing is told of all nodes.
+client's last write stands in the log. For a client that has written nothing, all nodes count.
 
 Invariant: a session waits here at most once, and is blocked meanwhile.
 """

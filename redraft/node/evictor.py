@@ -6,9 +6,9 @@ every replica removes the same ones, and needs no knowledge of its own. As in Re
 to the true order. Only what expires next is known without drawing (`volatile-ttl`), since deadlines are kept in order.
 
 A tick evicts as much as the keys have grown since the last one, which keeps pace with any load (room for a large value
-is made over several ticks), and beyond that for as long as `maxmemory-eviction-tenacity` allows. What is in the log
-already counts as written, and what leaves as gone. While clients are paused nothing goes, so that what they see stays
-as it is.
+is made over several ticks), and beyond that for as long as `maxmemory-eviction-tenacity` allows. Proposed writes count
+as done, and keys whose removal is proposed (they are *leaving*) as gone. While clients are paused nothing goes, so that
+what they see stays as it is.
 
 What removes keys stands in the log like any client's command: between two commands, and never inside a transaction. A
 write that is under way may stand before it, and have taken the time to live from a key that was chosen for having one.
@@ -46,12 +46,12 @@ from redraft.shard.batch import Batch
 from redraft.shard.shard import Shard
 
 POOL_KEYS = 16
-"""Keys that are kept for the next time (EVPOOL_SIZE)."""
+"""How many candidates the pool keeps for the next eviction (EVPOOL_SIZE)."""
 CHOSEN_AT_ONCE = 64
 """How many keys are chosen each time that some were drawn."""
 GROWN_NS = 100_000_000
-"""The longest that a tick evicts for what has come since the last one, as a large value; the next one goes on. It is a
-few times as long as clients may write in a tick, so it mostly keeps pace with them."""
+"""The longest that a tick evicts to make up for recent growth, such as a large value; the next tick goes on. It is a
+few times as long as clients may write in a tick, so eviction mostly keeps pace with them."""
 MOST_OVER = 16
 """`GROWN_NS` does not apply while the keys exceed `maxmemory` by more than `maxmemory` divided by this."""
 NEVER_NS = 1 << 62
@@ -87,7 +87,7 @@ class Leaving(NamedTuple):
 
 
 def slice_ns(tenacity: int) -> int:
-    """How long a tick may evict beyond what has come (evict.c, evictionTimeLimitUs)."""
+    """How long a tick may evict beyond recent growth (evict.c, evictionTimeLimitUs)."""
     if tenacity >= 100:
         return NEVER_NS
     return 50_000 * tenacity if tenacity <= 10 else int(500_000 * 1.15 ** (tenacity - 10))
@@ -312,7 +312,7 @@ class Evictor:
             return 0
         return self._uses.of(self._host.shard.keyspace.database(number)).order(key, self._uses.now_ms)
 
-    # What others have read.
+    # Reads at other nodes.
 
     def tell(self) -> None:
         """Tell the leader which keys were read here since the last time."""
@@ -334,7 +334,7 @@ class Evictor:
         for key, count in zip(told.keys, told.counts, strict=False):
             uses.note([key] * min(count, 256 if self._uses.frequency is not None else 1), self._uses.now_ms)
 
-    # Looking in.
+    # Statistics.
 
     def _measure(self, exceeded: bool) -> None:
         now_ms = self._host.steady_ms

@@ -1,8 +1,7 @@
 """EXEC: what MULTI has queued becomes one transaction, here or at the leader.
 
 A transaction's commands that need data are executed together, in one log entry where any of them writes. Those of the
-session and the node are executed where the client is. Whoever passes a transaction on keeps what belongs here
-(`split`).
+session and the node are executed where the client is. A node that forwards a transaction keeps those back (`split`).
 """
 
 from __future__ import annotations
@@ -110,7 +109,7 @@ class Exec:
         return self._execute_here(session, queued, watched, until_ms)
 
     def _pass_on(self, session: Session, queued: Queued) -> None:
-        """Have the leader execute what of a transaction needs data."""
+        """Have the leader execute the commands of a transaction that need data."""
         host = self._host
         for command, argv in queued:
             self._router.show(session, command, argv)

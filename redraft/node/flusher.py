@@ -1,6 +1,6 @@
 """When the memtable is written to the image, and in what slices.
 
-Theory (design section 6). A flush is started when enough keys are dirty or enough log has been written since the last
+Theory. A flush is started when enough keys are dirty or enough log has been written since the last
 one, so that both the dirty set and the log that a restart replays stay bounded; or because somebody asked (SAVE,
 SHUTDOWN, DEBUG RELOAD). It goes through three phases:
 
@@ -42,7 +42,7 @@ log = logging.getLogger("redraft.flush")
 SLICE_NS = 1_000_000
 """The time that a tick gives to a flush."""
 LOOK_BYTES = 16 * 1024
-"""So much more must be logged for another look at whether a flush is due: dirty keys are counted by database."""
+"""Dirty keys are counted again only after this many more bytes were logged, since that visits every database."""
 SLICE_UNITS = 64
 """Units of work between two looks at the clock."""
 
@@ -154,7 +154,7 @@ class Flusher:
         self.gap_end = Index(0)
         """The entry up to which the log must be let go, since damage has left a gap in it (`log_damage`); else 0."""
         self._is_new = False
-        """Whether the flush under way makes a new one."""
+        """Whether the flush under way makes a new image."""
 
     def request(self, on_done: Callable[[], None] | None = None) -> None:
         """Flush all that is applied by now; `on_done` is called when it is durable."""
@@ -276,7 +276,7 @@ class Flusher:
         self._node.jobs.finish()
 
     def _due(self) -> bool:
-        """Whether enough has changed; not looked at again before there can be as many more dirty keys."""
+        """Whether enough was logged, or enough keys are dirty, to begin a flush."""
         logged = self._shard.logged_bytes_since_flush
         settings = self._node.settings
         if logged >= settings.flush_log_bytes:
@@ -296,7 +296,7 @@ class Flusher:
             try:
                 self.writer = self._storage.writer()
             except DamagedDataError as error:
-                # It rested, and is damaged since: it cannot be opened again.
+                # The image was closed while idle, and cannot be opened again.
                 self.on_image_damaged(error)
                 return
         self._point = self._shard.begin_flush(self.writer)

@@ -1,4 +1,4 @@
-"""A request of one session to the leader, and where it is (see `forwarding`, which has them)."""
+"""The record of one session's request to the leader; `forwarding` sends and tracks these."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class ForwardedRequest:
         self.packed: bytes | None = None
         """What `entry.pack` makes of the commands, where that is known already."""
         self.shares: list[Share] = []
-        """What it holds of each client, if it is a bundle (see `bundles`); then `session` is that one's carrier, and
+        """Each client's share, if it is a bundle (see `bundles`); then `session` is the bundle's carrier, and
         `commands` is empty."""
         self.command: Command | None = None
         """The command that all of its `calls` name, if that is known. It is always known for a bundle."""

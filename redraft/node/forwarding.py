@@ -1,21 +1,22 @@
 """Commands that another node must execute: passing them on, and what becomes of them when it is lost.
 
-Theory. Any node takes any command (design section 9). A node that does not lead gathers what a client sends in a row,
+Theory. Any node takes any command. A node that does not lead gathers what a client sends in a row,
 sends it to the leader as one request, and looks at nothing more of that client until the answer is there: so replies
 stay in order whatever the client mixes, and one client's pipeline costs one message each way. The session stays where
 the client is (its protocol, MULTI's queue, its name), and so do its commands that concern it or its node, also those
 of a transaction (see `split`); the leader keeps a *guest* for it (see `guests`).
 
-What is lost. A request is sent once. If the link or the leader is lost before the answer, a request with writes is
-answered with an error that says that the outcome is unknown, and is never sent again; one of reads only is. A node that
-no longer leads refuses a request before it executes anything of it, and then it is sent to the next. A command that may
-wait is a request of its own, under a name that this node draws: what became of it is read in the log (see `blocking`).
+A request is sent once. If the link or the leader is lost before the answer, a request with writes is
+answered with an error that says that the outcome is unknown, and is never sent again; a request that only reads is sent
+again. A node that no longer leads refuses a request before it executes anything of it, and then it is sent to the next.
+A command that may wait is a request of its own, under a name that this node draws: what became of it is read in the log
+(see `blocking`).
 
 A node that waits for a leader, for its own lease or for its successor holds requests back, for `HOLD_MS` at most: then
 CLUSTERDOWN. But while it leads itself it waits as long as it leads, and for a leader whose pulse excuses it
-(`liveness`) as long as that does. Once a request has waited for a leader in vain, others are told so at the next tick,
-until there is one: libraries send all that a process wants over one connection, and what other shards have would wait
-behind them. Scripts with the flag `allow-stale` then run here instead (`resolver`).
+(`liveness`) as long as that does. Once a request has waited for a leader in vain, the others are refused at the next
+Raft tick until there is one: libraries send all that a process wants over one connection, and commands for other shards
+would wait behind them. Scripts with the flag `allow-stale` then run here instead (`resolver`).
 
 Invariants: a session has at most one request, and is blocked while it has one.
 
@@ -111,7 +112,7 @@ class Host(Protocol):
 
 
 class Forwarding:
-    """The requests of one node's sessions to the leader."""
+    """The requests of one node's sessions to the leader of one shard."""
 
     def __init__(self, node: Host) -> None:
         self._node = node
@@ -230,7 +231,7 @@ class Forwarding:
                 self._send(request, *asked)
 
     def _relies_on_what_is_lost(self, request: ForwardedRequest, leader: NodeId) -> bool:
-        """Whether a transaction's keys were watched by one that no longer leads: this node, or another."""
+        """Whether a transaction's keys were watched at a node, this or another, that no longer leads."""
         if request.watches:
             return self._known.get(request.session) != leader
         return request.split is not None and request.session.watch_dirty
@@ -376,13 +377,13 @@ class Forwarding:
             self._end(request)
 
     def forget_guest(self, session: Session) -> None:
-        """A client is gone, or watches nothing any more: so is what the leader keeps for it."""
+        """Have the leader drop the guest of a session that is gone, or watches nothing any more."""
         leader = self._known.pop(session, NO_NODE)
         if leader != NO_NODE:
             self._node.peers.send_request(leader, Request(session.id, 0, 0, 2, b"", group=self._node.shard.group))
 
     def shares_of(self, carrier: int) -> list[Share]:
-        """What the bundle holds that a carrier has under way; nothing where it has none."""
+        """The shares of the bundle that a carrier has under way; empty if it has none."""
         request = self._requests.get(carrier)
         return [] if request is None else request.shares
 
@@ -396,8 +397,8 @@ class Forwarding:
         return request is not None and request.may_wait and request.to != NO_NODE
 
     def _interrupt(self, request: ForwardedRequest, *, by_error: bool) -> None:
-        """CLIENT UNBLOCK: where nobody has the command yet, it ends here; else the leader ends it, and says how, unless
-        it is lost before."""
+        """End a request's wait early (CLIENT UNBLOCK). If it was not sent yet, it ends here; otherwise the leader is
+        asked to end it, and answers."""
         request.ends = CommandError(errors.UNBLOCKED) if by_error else NIL_ARRAY
         if request.to != NO_NODE:
             interrupt = Interrupt(request.session.id, request.number, by_error, self._node.shard.group)
@@ -467,8 +468,8 @@ class Forwarding:
         self._finish(request, data)
 
     def _finish_transaction(self, request: ForwardedRequest, split: Split, data: bytes) -> None:
-        """The leader has executed its share of a transaction, and this node does now; or it has refused it. Raises
-        ValueError."""
+        """The leader has answered a transaction: unless it was refused or aborted there, execute this node's share.
+        Raises ValueError."""
         session = request.session
         if not split.is_done(data):
             self._finish(request, encode(NIL_ARRAY, session.protocol) if data in _NO_ARRAY else data)
@@ -507,7 +508,7 @@ class Forwarding:
                 self._fail(request, UNKNOWN_OUTCOME)
 
     def on_lost(self, peer: NodeId) -> None:
-        """A link with a node is lost: what it has of ours may or may not have been executed."""
+        """A link with a node is lost: the requests sent to it may or may not have been executed."""
         self._leave(peer, [each for each in self._requests.values() if each.to == peer])
 
     def on_leader_lost(self, peer: NodeId) -> None:
@@ -565,7 +566,7 @@ class Writes(Protocol):
 
 
 def add_internal(node: Writes, session: Session, commands: list[list[bytes]], packed: bytes | None = None) -> None:
-    """Put the log's own words into the open batch, whose replies a session gets. Those that bring keys are refused
+    """Put internal commands into the open batch; `session` gets their replies. Those that bring keys are refused
     where memory is all but full. `packed` is all of them in RESP, where that is known already."""
     for argv in commands:
         command, batch = node.table.lookup_logged(argv), node.shard.batch

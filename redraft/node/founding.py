@@ -1,16 +1,17 @@
-"""Founding a cluster by a list: a founder acts only when every other node of the list has taken it for what it is.
+"""Founding a cluster by a list: a founder takes part only once every other node of the list has recorded its
+incarnation.
 
 A node whose directory is new has promised nothing, and one whose directory was emptied has forgotten what it promised;
 by themselves they look alike. The others can tell: each keeps the incarnation of every node that it has met, durably,
 and refuses another one (`members`). So a founder stands still, with no vote and no acknowledgement, until all others
-of the list know it by its incarnation: they have let it in once, or have come to it, which they do when they have kept
-who it is. Were two of three founders emptied and started by their old command, they would else elect one of them, and
-acknowledge; now they wait for the third, which refuses them.
+of the list know it by its incarnation: they have let it in once, or have dialled it and finished the handshake, which
+records it too. Were two of three founders emptied and started by their old command, they would else elect one of them,
+and acknowledge; now they wait for the third, which refuses them.
 
 So it is enough that one of each two reaches the other. And a node that takes part has been met by all: should it be
 gone for good, nobody waits for it.
 
-That all have let it in is kept too, and never asked again.
+Once all have let it in, the founder records that durably, and never waits for them again.
 
 What is left out: a list all of whose nodes were emptied founds anew, since nobody is left who knows better.
 """
@@ -30,7 +31,7 @@ class Founding:
 
     def __init__(self) -> None:
         self.awaited: set[NodeId] = set()
-        """The nodes that have not let this one in yet, nor come to it."""
+        """The nodes that have not let this one in yet, nor made a link to it."""
         self._on_founded: Callable[[], None] = lambda: None
 
     @property

@@ -22,7 +22,7 @@ class FunctionLibraries:
         """`run_source` has Lua load the source of a library; it raises CommandError."""
         self._run_source = run_source
         self._libraries: dict[str, Functions] = {}
-        """The libraries of functions by name, as `_functions_of` has them."""
+        """The loaded libraries by name; `_functions_of` has the sources that they were loaded from."""
         self._functions: dict[str, tuple[Functions, Function]] = {}
         self._functions_of: dict[str, bytes] | None = None
 
@@ -60,7 +60,7 @@ class FunctionLibraries:
         return loaded.name
 
     def restore(self, trial: Trial, codes: list[bytes], *, flushes: bool, replaces: bool) -> None:
-        """Load all of some libraries of functions, or none. Raises CommandError."""
+        """Load several libraries of functions: all of them, or none. Raises CommandError."""
         held = {} if flushes else {each.name: each for each in self.libraries(trial.keyspace.library)}
         loaded = [self._run_source(code) for code in codes]
         for library in loaded:

@@ -9,7 +9,7 @@ from redraft.ids import NodeId
 
 
 class Hello(NamedTuple):
-    """What a node has said that has dialled this one."""
+    """The greeting of a node that has dialled this one."""
 
     sender: NodeId
     to: NodeId

@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
 
 MOST_ANSWER_BYTES = 1 << 30
-"""The replies to one request, which travel in one frame."""
+"""The limit for the replies to one request, since they travel in one frame."""
 TOO_LARGE = "ERR the replies are too large to be passed on to this node: ask the leader, or for less at a time"
 
 
@@ -83,7 +83,7 @@ def _too_large(request: Request) -> bytes:
 
 
 class Guests:
-    """The guests of one node."""
+    """The guests that one node keeps for one shard."""
 
     def __init__(self, node: Host) -> None:
         self._node = node
@@ -91,7 +91,7 @@ class Guests:
         self._unanswered: dict[Session, tuple[NodeId, Request]] = {}
         """The guests whose requests are not answered yet."""
         self._unsent: dict[NodeId, list[Answer]] = {}
-        """Refusals to nodes that there is no link to at the moment: they would wait for ever."""
+        """Refusals that are sent once there is a link to their node, which would otherwise wait for ever."""
         self._last_id = 0
         """Guests have negative ids, since clients never have."""
 
@@ -187,7 +187,7 @@ class Guests:
         return guest
 
     def maybe_asker(self, guest: Session) -> tuple[NodeId, int] | None:
-        """The node that has passed a guest's command on and for which of its sessions, if it still waits."""
+        """The node that has forwarded a guest's request, and its session there; None if the request is answered."""
         sender, request = self._unanswered.get(guest, (NO_NODE, None))
         return None if request is None else (sender, request.session)
 
@@ -198,8 +198,8 @@ class Guests:
             end_early(self._node.desk, guest, by_error=interrupt.by_error)
 
     def refuse(self, guest: Session) -> bool:
-        """Refuse a guest's blocked command because its slots have moved, so that its node sends it again. Returns
-        whether the session is a guest."""
+        """Refuse a guest's request, of which nothing has taken effect, so that its node sends it again. Returns False
+        if the session is no guest with an unanswered request."""
         if guest not in self._unanswered:
             return False
         sender, request = self._unanswered[guest]

@@ -3,7 +3,7 @@
 Libraries know errors as a command's result, and have no idea of `-UNKNOWN`: a job queue takes it for the failure of a
 job. A broken connection they know from Redis: they connect again, and repeat what their users allow them to repeat.
 
-A leader is lost for all that a client has sent since: such answers stand behind all others, never between them.
+The loss of a leader affects all that a client has sent since, so such answers come last, never between others.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ class History:
         return self._node.observer.commands_processed(), list(self._node.statistics.tick_histogram)
 
     def sample(self) -> None:
-        """`INTERVAL_SECONDS` have passed."""
+        """Take a sample; called every `INTERVAL_SECONDS`."""
         node, (commands, ticks) = self._node, self._counts()
         if sum(ticks) < sum(self._ticks) or commands < self._commands:  # CONFIG RESETSTAT
             self._commands, self._ticks = 0, [0] * len(ticks)

@@ -165,7 +165,7 @@ class Incoming:
         return list(self._sessions)
 
     def linked_since_ms(self) -> dict[NodeId, int]:
-        """Since when each of them has it, on the monotonic clock."""
+        """When each node's link to here was opened, on the monotonic clock."""
         return {peer: session.connected_ms for peer, session in self._sessions.items()}
 
     def link_of(self, peer: NodeId) -> IncomingLink | None:
@@ -228,7 +228,7 @@ class Incoming:
         if node.founding.under_way:
             self._early.update((sender, standing) for standing in frame.standings)
         else:
-            # Before any message of those who sent it: what is known of a node by messages alone is of an unknown life.
+            # Standings go before their senders' Raft messages, which do not say from which life of a node they come.
             while self._early:
                 node.memory.on_standing(*self._early.popitem())
             for standing in frame.standings:
@@ -260,8 +260,8 @@ class Incoming:
             node.observer.elsewhere.finish()
 
     def _on_lead(self, leader: NodeId, group: int, term: Term) -> None:
-        """A node leads a shard of which this one should have nothing. That may be no news (an older version says so in
-        every tick), and then the shard goes on resting here."""
+        """Another node says that it leads a shard which this one should not hold. That may be no news (an older version
+        says so in every tick), and then the shard goes on resting here."""
         if term >= self._leads.get(group, (leader, term))[1]:
             self._leads[group] = (leader, term)
         side = self._find(group)
@@ -281,7 +281,7 @@ class Incoming:
         return sides[place] if 0 <= place < len(sides) else None
 
     def _take_shards_part(self, sender: NodeId, frame: Frame) -> None:
-        """Take what concerns a shard. What is asked of one that is not here is refused."""
+        """Hand a frame's requests and answers to their shards' sides. A request for an unknown shard is refused."""
         peers, side_of = self._node.peers, self._side_of
         for request in frame.requests:
             if (side := side_of(request.group)) is not None:

@@ -1,7 +1,7 @@
 """What clients send: from their bytes to the router.
 
-Bytes get their moment when they come in, and a permission to read is made after that (`permission`). What an ordinary
-read from a socket brings is parsed at once; more than that a piece at a time (`turns`).
+Bytes get a sequence number (a *moment*) when they come in, and a permission to read is made after that (`permission`).
+What an ordinary read from a socket brings is parsed at once; more than that a piece at a time (`turns`).
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ HEIGHTS = "_o#"
 
 
 def graph(name: str, event: Event, now_s: int) -> str:
-    """The picture, below a line with the least and the worst; several where there are too many samples."""
+    """The graph below a title with the lowest and the highest latency; it wraps after `COLUMNS` samples."""
     samples = list(event.samples)
     low, high = (choose(sample.latency_ms for sample in samples) for choose in (min, max))
     title = f"{name} - high {high} ms, low {low} ms (all time high {event.worst_ms} ms)\n{'-' * COLUMNS}\n"

@@ -1,7 +1,7 @@
 """A shard's recent leaders and why they changed, for the log and for later inspection.
 
-A node tells what it knows. Whether a leader that was heard until the end has handed over, or lost its majority, is in
-that one's log alone.
+A reason is only what this node could see. If another node led and was heard until the end, only that node's own log
+says whether it handed over or lost its majority.
 """
 
 from __future__ import annotations
@@ -43,8 +43,8 @@ class LeadChanges:
     def on_ended(
         self, steady_ms: int, leader: NodeId, *, here: bool, handed_over: bool, silent_ms: int, patience_ms: int
     ) -> None:
-        """A node no longer leads. `silent_ms`: so long nothing had come from it; after `patience_ms` members look for
-        another leader."""
+        """A node no longer leads. `silent_ms` is how long nothing had come from it; after `patience_ms` members look
+        for another leader."""
         if here:
             self.lost_ms = steady_ms
             self._reason = f"node {leader} handed it over" if handed_over else f"a majority did not hear node {leader}"

@@ -4,7 +4,7 @@ A node *serves* when it leads, has applied all that earlier leaders committed, i
 (or is alone). The lease is looked at after a request was read, never before: what came in while the process was paused
 may be newer than another leader (`permission`).
 
-Invariant: when this node no longer leads, all who owe something because it did are told at once (`on_lost`), before
+Invariant: when this node no longer leads, all parts that rely on its leadership are told at once (`on_lost`), before
 anything else is executed.
 """
 
@@ -46,7 +46,7 @@ FOREVER_NS = 1 << 62
 CLOCK_NS = 1_000_000
 """How old the time may be that reads go by: deadlines are in whole milliseconds."""
 SCRIPTS_NS = 1_000_000_000
-"""How long a successor waits for scripts that can only be tried when what is under way is done."""
+"""How long a hand-over waits for gathered scripts, which can be tried only when no entry is in flight."""
 HOLD_NS = 3_000_000
 """The longest that followers do not hear of a commit because more entries are expected."""
 
@@ -143,7 +143,7 @@ class Leadership:
         self.on_looked()
 
     def permission(self) -> Permission | None:
-        """The right by which this node, which leads, executes what was read before now; None if it does not serve."""
+        """The leader's permission to execute the commands that were read before now; None if it does not serve."""
         node = self._node
         if not node.serves:
             return None
@@ -161,7 +161,7 @@ class Leadership:
         return self._led[0] == self._node.id and self._node.shard.raft.leader is None
 
     def hold_commit(self) -> None:
-        """Writes come one after the other: followers hear of what is committed with the next ones."""
+        """More writes follow: send followers the commit index with the next entry, or after `HOLD_NS` at the latest."""
         node = self._node
         raft = node.shard.raft
         raft.hold_commit()
@@ -195,7 +195,7 @@ class Leadership:
         return leader is not None and (leader.transferee != NO_NODE or self._heir != NO_NODE)
 
     def tick(self) -> None:
-        """A Raft tick: the heir leads once no script waits any more, or has waited for too long."""
+        """A Raft tick: carry out a hand-over that has waited for scripts, once they are proposed or time is up."""
         heir, node = self._heir, self._node
         if heir == NO_NODE:
             return
@@ -266,12 +266,12 @@ class Leadership:
             self.refresh_thresholds()
 
     def refresh_thresholds(self) -> None:
-        """The leader may be another, or the feature level."""
+        """The leader or the feature level may have changed: log this node's thresholds if they differ."""
         if self._thresholds() != self._node.shard.keyspace.thresholds:
             self.follow_thresholds()
 
     def follow_thresholds(self) -> None:
-        """Where the larger encodings of collections begin is replicated, and the leader's settings count."""
+        """If this node leads, log its thresholds: the sizes at which collections change their encoding."""
         node = self._node
         if self._led[0] == node.id:
             command = node.table.find(b"redraft|thresholds")
@@ -288,7 +288,7 @@ class Leadership:
         return found if self._node.config.table.level >= STREAM_NODES else found.without_stream_nodes()
 
     def _follow_databases(self) -> None:
-        """The number of databases is replicated, and the leader's setting counts."""
+        """Log this leader's number of databases, if the keyspace has another."""
         node = self._node
         if node.settings.databases != node.shard.keyspace.limit:
             command = node.table.find(b"redraft|databases")

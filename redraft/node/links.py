@@ -1,4 +1,4 @@
-"""What other nodes say, once they have proved who they are (`greeting`): their frames, and their pulses."""
+"""What other nodes say, once they have proved who they are (`peer_greeting`): their frames, and their pulses."""
 
 from __future__ import annotations
 

@@ -1,21 +1,21 @@
-"""Which silent nodes are excused: what this node makes of the pulses of the others, and leaves for its own.
+"""Which silent nodes are excused: how this node judges the pulses of the others, and what it records for its own.
 
 Theory. Raft takes silence for death, and a node that is only held up (see `pulse`) is silent for as long. Its pulse
 excuses it: a follower that hears its leader's does not stand for election, a leader that hears its followers' does not
 step down. A pulse excuses, and does no more; leases, read indexes and commits rest on Raft's own messages
 (`raft.member`). Nor does it excuse everything:
 
-* a node whose main thread comes round is expected to be heard through Raft itself, unless bytes of a large frame are
-  just arriving here from it (which needs no pulse), or there from here. So a network that lets pulses through and
+* a node whose main thread finishes its ticks is expected to be heard through Raft itself, unless bytes of a large frame
+  are just arriving here from it (which needs no pulse), or there from here. So a network that lets pulses through and
   nothing else keeps no leader;
-* nor is one excused that has come round in as many ticks as an election timeout has without being heard: it is held up
-  now and then, but what it says does not arrive;
+* nor is one excused that has made progress in as many ticks as an election timeout has without being heard: it is held
+  up now and then, but what it says does not arrive;
 * nor one that has been held up for `node-stall-timeout`;
 * a node that believes in another leader, or in none, is not waited for.
 
 A process that is gone has no pulse, and is missed as soon as it would be without.
 
-Invariant: what is on the board was true when the main thread came round last.
+Invariant: what is on the board (`pulse.Board`) was true when the main thread last finished a tick.
 """
 
 from __future__ import annotations
@@ -135,7 +135,7 @@ class Liveness:
         self._of(peer).frame_began_ns = 0
 
     def tick(self) -> None:
-        """A Raft tick. What was read at once, after this node was held up itself, counts as one."""
+        """A Raft tick: count which nodes have shown progress. Pulses that were read at once count as one."""
         for known in self._heard.values():
             if known.progress != known.counted:
                 known.counted = known.progress

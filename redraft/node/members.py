@@ -113,7 +113,7 @@ class Members:
     def __init__(self, node: Host) -> None:
         self._node = node
         self.configured: dict[NodeId, str] = {}
-        """Addresses from the command line. They count more than the table's."""
+        """Addresses from the command line. They take precedence over the table's."""
         self.first_known: dict[NodeId, str] = {}
         """The addresses of the nodes when this one was made. They count until the table has some."""
         self.first_copies = 0
@@ -257,9 +257,9 @@ class Members:
     def check_age(self, newcomer: NodeId) -> None:
         """Raise OldCopyError if a node of this cluster shows that this one's directory is an old copy.
 
-        Nobody comes to a cluster without the config group's only voter; and what that wrote of it was durable before
-        the newcomer heard of it, whatever `appendfsync` says. So a later node that it does not know came after the copy
-        was made. What this node has acknowledged since it was started is in no other's past.
+        No node joins without the config group's only voter, and that voter made the admission durable before the
+        newcomer heard of it, whatever `appendfsync` says. So if it does not know a later node, its directory was copied
+        before that node joined, and no other node has what it has acknowledged since it was started.
         """
         config = self._node.config
         if config.raft.is_alone and config.raft.leader is not None and 0 < config.table.last_node < newcomer:
@@ -273,7 +273,7 @@ class Members:
         return shard.raft.conf.members() or (() if record is None else record.replicas)
 
     def without(self, group: GroupId) -> Collection[NodeId]:
-        """The nodes that have nothing of a shard, as far as this one has heard: none where all hold all."""
+        """The nodes that do not hold a shard, by this node's table; none if every node holds every shard."""
         table = self._node.config.table
         shard = table.shards.get(group)
         if shard is None or not table.copies:
@@ -290,7 +290,7 @@ class Members:
         return self.is_gone(self._node.id)
 
     def is_gone(self, node: NodeId) -> bool:
-        """Whether a node was of the cluster once and is no more, as far as this one has heard."""
+        """Whether a node was removed from the cluster, as far as this one has heard."""
         table = self._node.config.table
         return 0 < node <= table.last_node and node not in table.nodes
 

@@ -152,7 +152,7 @@ class Membership:
         return self._change(session, Retire(number, successor), done, lambda: OK, doing, lambda: self._stuck(number))
 
     def _stuck(self, leaving: NodeId) -> str:
-        """Which shards a node cannot leave, since nobody leads them."""
+        """Words for the timeout error: which shards a node cannot leave, since nobody leads them."""
         node = self._node
         stuck = [
             group
@@ -177,12 +177,12 @@ class Membership:
         return self._change(session, change, lambda: True, reply or (lambda: OK), change_in_words(change))
 
     def rebalance(self, session: Session) -> Reply:
-        """Have replicas moved until all nodes hold as many. Whoever asks again goes on with it."""
+        """Move replicas until all nodes hold equally many. After a timeout, the same command continues the work."""
         placing = self._node.placing
         return self._wait(session, placing.spread, lambda: OK, "replicas are being moved")
 
     def _check_takes_no_place(self, successor: NodeId) -> None:
-        """A node that is to take another's place cannot leave before; if it is gone for good, somebody must say so."""
+        """Refuse to remove a node that is still to take another's place. Raises CommandError."""
         for leaving, expected in self._node.config.table.leaving().items():
             if expected == successor:
                 raise CommandError(
@@ -191,7 +191,7 @@ class Membership:
                 )
 
     def _check_majority_without(self, leaving: NodeId) -> None:
-        """A change that would stop the cluster is refused."""
+        """Refuse to remove a node if the other voters that answer are no majority. Raises CommandError."""
         voters = [each for each in self._node.members.of_all()[1].conf.voters if each != leaving]
         missing = [each for each in self._node.members.unheard_voters() if each != leaving]
         if voters and 2 * len(missing) >= len(voters):
@@ -228,7 +228,7 @@ class Membership:
         return self._wait(session, lambda: shard.applied.index >= index, lambda: OK, "it is being promoted")
 
     def transfer(self, number: NodeId) -> Reply:
-        """Hand the shard's leadership over; it is done when the nodes say so. Raises CommandError."""
+        """Begin to hand the shard's leadership over; the reply does not wait for the end. Raises CommandError."""
         if len(self._node.sides) > 1:
             raise CommandError(SPREAD)
         raft = self._leading()

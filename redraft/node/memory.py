@@ -3,10 +3,10 @@
 Theory (the argument for safety stands in `raft.forgetting`). A promise is no good if only the one that made it knows of
 it: its disk may be put back to an older copy, or lose what `appendfsync everysec` had not synced. So each node tells
 all others, in the first frame of each link and then as things change, how far it is, and which starts it has had; and
-each remembers the most that it has heard of every other, a leader also what it was acknowledged, whoever was voted for
-that vote. What is remembered is told back. So a node that comes back with less hears of it from the first node that
-knows, and that one trusts it no more until it has caught up. What this node remembers of others, and tells them, is in
-`others`.
+each remembers the most that it has heard of every other. A leader also remembers the acknowledgements that it got, and
+a candidate the votes. What is remembered is told back. So a node that comes back with less hears of it from the first
+node that knows, and that one trusts it no more until it has caught up. What this node remembers of others, and tells
+them, is in `others`.
 
 What the node knows of its own starts, and that it has forgotten something, is durable before anything is said.
 
@@ -59,7 +59,7 @@ PATIENCE_ELECTIONS = 4
 """Where most voters have lost what was not synced, they wait for the others for so many election timeouts. So does a
 node that has begun the log of a group, where most voters are there and nobody knows of an earlier one."""
 NEW = Remembered()
-"""What a node has forgotten in a group whose log it has begun, unless something says that it had another."""
+"""The entry in `Lives.forgotten` for a group whose log is new here, if nothing suggests an earlier log."""
 
 
 class Lives(msgspec.Struct):
@@ -82,8 +82,8 @@ class Lives(msgspec.Struct):
 
 
 def without_left(lives: bytes) -> bytes:
-    """What a node keeps of its starts, for one that is of another cluster from now on: nobody there counts on what it
-    had in groups that it left. Raises DamagedDataError."""
+    """Remove from encoded `Lives` the groups that the node has left. It belongs to another cluster from now on, where
+    nobody relies on those. Raises DamagedDataError."""
     return msgspec.json.encode(structs.replace(_decode_lives(lives), left={}))
 
 
@@ -100,7 +100,7 @@ class Memory:
     def __init__(self, node: Host) -> None:
         self._node = node
         self.token = ""
-        """The name of this life."""
+        """The token of this life of the node (see `standing`)."""
         self.born_ns = 0
         """When the data directory was made, as its file system says; 0 where it says nothing."""
         self.keep_lives: Callable[[bytes], None] = lambda data: None
@@ -149,8 +149,8 @@ class Memory:
         lives.starts = [*lives.starts, Start(token, self._ends(), {}, number)][-MOST_STARTS:]
 
     def begin_group(self, group: GroupId, raft: RaftNode) -> None:
-        """The log of a group is new here. If this node had one that was lost, only the others know: so it is as one
-        that has forgotten, until it has heard them. (Where the group is new to all, that takes a moment.)"""
+        """The log of a group is new here. If this node had one that was lost, only the others know: so it counts as
+        forgetful, until it has heard them. (Where the group is new to all, that takes a moment.)"""
         if not raft.is_alone and not raft.conf.is_unknown:
             lives = self._lives
             lives.forgotten[group] = Remembered(number=lives.number) if self._may_have_had(group) else NEW
@@ -179,7 +179,7 @@ class Memory:
             self._keep_lives()
 
     def _doubt_a_copy(self, ends: dict[int, Position]) -> None:
-        """Whoever wrote the directory may have promised more since it was copied."""
+        """If the data directory is a copy, count as forgetful: the original may have promised more since."""
         lives = self._lives
         if lives.born_ns and self.born_ns and lives.born_ns != self.born_ns:
             self._doubt_all(ends)
@@ -309,7 +309,7 @@ class Memory:
         self._tell_all()
 
     def _follow(self) -> None:
-        """Look at the groups in which this node has forgotten something: it may recollect, or be whole."""
+        """Check each group in which this node has forgotten something: it may have heard enough, or caught up."""
         for group, raft in awake_groups(self._node):
             forgotten = self._lives.forgotten
             if raft.forgetful and group not in forgotten:
@@ -344,7 +344,7 @@ class Memory:
         self._tell_all()
 
     def _recollect(self, group: GroupId, raft: RaftNode) -> None:
-        """See whether all voters that can be known were heard, or most have forgotten and were waited for."""
+        """Tell Raft how far this node must catch up, once it has heard all voters or may stop waiting for them."""
         answers = {
             peer: told for peer in sorted(self.others.standings) if (told := self._answer(peer, group)) is not None
         }
@@ -389,8 +389,8 @@ class Memory:
         return self.others.group_standings[peer].get(group) if self.others.standings[peer].heard == self.token else None
 
     def _say_what_is_lost(self, group: GroupId, floor: Position, *, is_remembered: bool) -> None:
-        """`is_remembered`: all voters were heard, and one of them has forgotten nothing. Then most likely nothing is
-        lost, and people need not go on hearing of it."""
+        """Log what may be lost. `is_remembered`: all voters were heard, and one of them has forgotten nothing. Then
+        most likely nothing is lost, and people need not go on hearing of it."""
         promised = self._lives.forgotten[group].position
         text = (
             f"most voters of {group_name(group)} may have forgotten what they had acknowledged; the best log that is"
@@ -427,7 +427,7 @@ class Memory:
         return "; ".join([*parts, *(self.lost[group] for group in sorted(self.lost))])
 
     def _doing(self, group: GroupId) -> str:
-        """What becomes of a group in which this node has forgotten something."""
+        """What this node is doing in a group in which it has forgotten something, in words for `status`."""
         awaited = self._awaited.get(group)
         if not awaited or self._node.members.is_heard(awaited[0]):
             return "is catching up"

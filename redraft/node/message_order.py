@@ -3,8 +3,9 @@
 Theory. Links keep their order, which is enough while all of a client's messages start at its own node. But its scripts
 publish at a leader, *by proxy*, and a third node may get the two kinds in either order. So each node numbers its
 messages, and a message names the last ones of other nodes that it must not overtake (causal broadcast: Birman, Schiper
-and Stephenson, 1991). One by proxy follows all that its node has received; any other follows only those by proxy, so
-without scripts nothing ever waits. A node's messages stay in their order, so what one has named the next need not.
+and Stephenson, 1991). A message by proxy follows all messages that its node has received; any other follows only those
+by proxy, so without scripts nothing ever waits. A node's messages stay in their order, so a message need not repeat
+what an earlier one has named.
 
 Example. A client of node 2 has a script publish at node 1, whose message 7 that is, and then publishes itself. Node 2
 has got message 7 no later than the script's reply, so its own names (1, 7), and node 3 holds that until 7 is there.
@@ -77,7 +78,7 @@ class MessageOrder:
         return Published(sharded, channel, message, self._number, by_proxy, follows)
 
     def hold_own(self, published: Published) -> bool:
-        """Hold a message of this node if it follows one that is held; whether it does."""
+        """Hold a message of this node if it must follow one that is held. Returns whether it was held."""
         return bool(self._held) and self._hold_if_early(self._node.id, published)
 
     def on_published(self, sender: NodeId, published: Published) -> None:

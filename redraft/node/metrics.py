@@ -1,10 +1,10 @@
-"""What a node tells Prometheus: the figures of INFO, REDRAFT SHARDS and their kin, under names by its rules.
+"""What a node tells Prometheus: the figures of INFO, REDRAFT SHARDS and their kin, named by Prometheus's conventions.
 
-A metric is declared once, with how it is read; docs/metrics.md has the same table, as a test sees to. No metric is
-labelled by key or by client, so that there are never many. Those of shards are read together, shard by shard
+A metric is declared once, with how it is read; docs/metrics.md has the same table, and a test compares the two. No
+metric is labelled by key or by client, so that there are never many. Those of shards are read together, shard by shard
 (`shard_metrics`). There may be a thousand shards, so clients have their turn in between: `scrape` yields None there.
 
-Histograms have a bucket for each fourfold time, made of counts by powers of two.
+Each bucket of a histogram reaches four times as far as the one before it.
 """
 
 from __future__ import annotations

@@ -94,5 +94,5 @@ def migration_of(argv: list[bytes], database: int) -> Migration:
 
 
 def _port(word: bytes) -> int:
-    """The number that a word says; 0, at which nobody listens, for any other."""
+    """Parse a port; an invalid one becomes 0, at which nobody listens."""
     return int(word) if word.isdigit() and int(word) < 1 << 16 else 0

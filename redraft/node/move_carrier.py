@@ -1,10 +1,11 @@
-"""How one move of slots is carried out while clients use them (design section 12).
+"""How one move of slots is carried out while clients use them.
 
 Theory. The leader of the *source* carries a move out, which the config table names. It brings the keys to the other
 shard, in parts that stand in that shard's log, while its own clients go on; what they change meanwhile it brings again,
 until little is left. Then it takes no more commands for those slots, *seals* them by an entry of its own log, and sends
-the last changes with the word that makes the other shard their owner. So nobody ever has a key in two places or in
-none, and clients notice a pause of two commits: those of the seal and of the last part.
+the last changes with the internal command (a *word*, see `talks`) that makes the other shard their owner. So nobody
+ever has a key in two places or in none, and clients notice a pause of two commits: those of the seal and of the last
+part.
 
 | step | log | word |
 |---|---|---|
@@ -17,11 +18,12 @@ none, and clients notice a pause of two commits: those of the seal and of the la
 | what is left is deleted, some keys at a time | both | CLEAR |
 
 What goes wrong before OWN costs an attempt, and no key: whoever leads the source then finds the slots sealed, has the
-destination decline, and takes them back (UNSEAL); if that says that it owns them, the move goes forward. So does a
-cancelled move end. Which of the two it is, the destination's log decides alone.
+destination decline, and takes them back (UNSEAL); if the destination answers that it owns them, the move is completed
+instead. A cancelled move ends the same way. Which of the two it is, the destination's log decides alone.
 
-Only the leader that has watched the keys since an attempt began can tell what is left to be brought. So what it says
-to the source's log it puts there itself, in its own term, or the attempt is over: no later leader does it in its name.
+Only the leader that has watched the keys since an attempt began can tell what is left to be brought. So it must propose
+its commands for the source's log itself, in its own term, or the attempt is over: they are never forwarded to a later
+leader.
 
 What this leaves out: which moves are carried out when (`moving`).
 """
@@ -67,7 +69,7 @@ FOR_GOOD = 1 << 62
 CLOSE_MS = 1000
 """Two shards' state times count as equal if they differ by no more than this."""
 REFUSALS = (b"-" + errors.OUT_OF_MEMORY.encode(), b"-" + errors.NO_DISK.encode(), b"-ERR ")
-"""With these the destination refuses keys until somebody does something about it; but see `STALE`. Others come from a
+"""Errors, except `STALE`, by which the destination refuses keys until an operator acts. Other errors come from a
 node that does not lead, or not yet."""
 
 
@@ -111,7 +113,7 @@ class Progress:
         self.is_stuck = False
         """Whether the last attempt has failed for a reason that lasts."""
         self.problem = ""
-        """The last such reason, in a sentence."""
+        """The last lasting reason for a failed attempt, in a sentence."""
 
 
 class Carrier:
@@ -130,7 +132,7 @@ class Carrier:
         self._ahead_ms = -FOR_GOOD, FOR_GOOD
         """How much the time of the destination's state is ahead of this one's, at least and at most."""
         self._said_ms = 0
-        """When the last word to the destination was said."""
+        """When the last command for the destination was made, by the source's state time."""
         self._last_key = b""
         """The last key of the part that was answered last. A key that fills a part is always its last."""
         self.term = self._side.shard.raft.term

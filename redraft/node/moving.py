@@ -1,7 +1,7 @@
 """The moves of slots that one node carries out: those whose source it leads, one after the other for each shard.
 
-What each of them does is in `move_carrier`. Here they begin, are given up when another node leads, and begin anew; and
-what a move that is over has left behind is deleted, some keys at a time.
+`move_carrier` has the steps of a move. This module begins moves, gives them up when another node leads, and begins them
+anew. It also deletes what a finished move has left behind, some keys at a time.
 
 Invariant: at most one carrier for each move, and only where the source is led.
 """
@@ -55,8 +55,8 @@ class Moving:
         """Whether moves could go on, and this tick has no time for them."""
 
     def step(self) -> None:
-        """Go on with all that was answered. Where this node leads both shards an answer comes at once; so what is over
-        a turn's time waits for the next tick, which then follows at once."""
+        """Continue the moves whose commands were answered. Where this node leads both shards, answers come at once; so
+        work beyond `TURN_MS` waits for the next tick, which then follows immediately."""
         if not self._talks and not self._clearing:
             self.is_held_up = False
             return

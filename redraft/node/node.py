@@ -1,6 +1,6 @@
 """A node above its sockets: what a tick does, in order.
 
-Theory (design section 2). The server calls, at each wake-up: `begin_tick`; `Input.receive` for all bytes that came
+Theory. The server calls, at each wake-up: `begin_tick`; `Input.receive` for all bytes that came
 in; then, as long as `drive_raft` returns something to persist, persists it and calls `on_persisted`; then `end_tick`;
 and sends what the desk has ready. A simulator does the same with time and disk of its own making. While a persist is
 under way in another thread the server skips `drive_raft`, so writes gather into the next entry: group commit comes from
@@ -13,8 +13,8 @@ A tick visits the sides that have work, not all: those that a command, another n
 as long as anything is left to be done there. A read that is answered at once stirs nobody. What else stirs nobody (a
 client that goes) is seen to with the next Raft tick, which stirs all; at the first side, with the next millisecond.
 
-Invariants (`check`): every session with ready replies is in `Desk.outgoing`; `plain` is true exactly while no command
-needs the long road because of the node's state.
+Invariants (`check`): every session with ready replies is in `Desk.outgoing`; `plain` is true exactly while the node
+does not load, is not paused, and has no monitors.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ class Node(Side):
         return persists
 
     def _hand_on(self) -> None:
-        """Execute, or pass on, what was gathered of many clients and what was held back."""
+        """Execute the gathered reads, and forward the gathered writes and the held requests."""
         for side in self.visited:
             if side.crowd.gathered:
                 side.crowd.execute()
@@ -141,7 +141,7 @@ class Node(Side):
             side.replica.end_tick(idle=idle)
 
     def _end_shares(self) -> None:
-        """Go on with whatever has waited for sessions of this node's own: divided commands, and moves."""
+        """Continue the work that waits for the node's internal sessions: divided commands, and moves."""
         if self.spreads.under_way:
             self.spreads.answer_finished()
         if self.switch is not None:

@@ -25,7 +25,7 @@ class Host(Protocol):
 
 
 class Notifications:
-    """The notifications of one node."""
+    """The notifications that one node makes for one shard."""
 
     def __init__(self, host: Host) -> None:
         self._host = host

@@ -85,7 +85,7 @@ class Observer:
             self._show(session.database, session, argv)
 
     def feed_monitors_of_script(self, database: int, argv: list[bytes]) -> None:
-        """Show them a command that a script has called."""
+        """Show the monitors a command that a script has called."""
         self._show(database, None, argv)
 
     def _show(self, database: int, session: Session | None, argv: list[bytes]) -> None:
@@ -142,15 +142,15 @@ class Observer:
             self.latency.add(event, self._node.now_ms, took_ns // 1_000_000)
 
     def on_answered_elsewhere(self, commands: Sequence[Command | None], answer: bytes, at: int = 0) -> None:
-        """Another node has executed commands of a client of this one; None is what it was not sent. Their replies stand
-        in the answer from `at` on. Raises ValueError where these are no replies."""
+        """Another node has executed commands of a client of this one; None stands for a command that was not sent
+        there. Their replies stand in the answer from `at` on. Raises ValueError where these are no replies."""
         for command in commands:
             if command is not None:
                 command.passed_calls += 1
         self._count_errors(commands, answer, at)
 
     def on_run_answered_elsewhere(self, command: Command, calls: int, answer: bytes) -> None:
-        """Another node has executed so many calls of one command. Raises ValueError, as above."""
+        """Another node has executed so many calls of one command. Raises ValueError for malformed replies."""
         command.passed_calls += calls
         self._count_errors([command] * calls, answer, 0)
 

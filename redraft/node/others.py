@@ -192,7 +192,7 @@ class Others:
                 raft.release(node)
                 known = self._promises.get(node, {}).get(group)
                 if known is not None and known.position != Position():
-                    # (Its process is still known: what that acknowledges later is of it.)
+                    # (The token is kept: later acknowledgements belong to the same life.)
                     self._promises[node][group] = structs.replace(known, position=Position())
                     self._unsaved = True
 
@@ -262,7 +262,7 @@ class Others:
         return node.sides[place].shard.raft if 0 <= place < len(node.sides) else None
 
     def _judge(self, sender: NodeId, standing: Standing, told: GroupStanding, raft: RaftNode) -> None:
-        """Whether another node has forgotten what it promised."""
+        """Distrust a node that has forgotten what it promised, or trust it again; remember its promises."""
         group = GroupId(told.group)
         known = self._known(sender, group, raft)
         is_news = known.position != Position()  # in a group that is new to all, nobody has acknowledged anything
@@ -299,7 +299,7 @@ class Others:
         of_node[group] = known
         self._unsaved = True
         if before is None or before.newest() != known.newest():
-            # A start is heard of once, and a copy is known by it.
+            # Save a new start at once: a copy of the directory is recognised by it.
             self.keep(self.take_unsaved() or b"")
 
     # Looking in.

@@ -1,17 +1,17 @@
-"""What one node answers for, of a command that concerns all shards (DBSIZE, SCAN, FLUSHALL).
+"""For which shards one node answers a command that concerns all of them (DBSIZE, SCAN, FLUSHALL).
 
-It is all of them, whoever leads each, but for clients that ask each leader for its part (`redirect moved`). Such
-clients go by a map of who leads what (CLUSTER SLOTS), which nobody tells them to look at again. Where it is old, they
-may leave out a node that leads by now, and nobody would answer for its shards, as long as the client asks for none of
-their keys. So a node answers also for the shards that a client may *believe* it to lead:
+A node answers for all shards, whoever leads each, except to clients that ask each leader for its part (`redirect
+moved`). Such clients go by a map of who leads what (CLUSTER SLOTS), which nobody tells them to look at again. Where it
+is old, they may leave out a node that leads by now, and nobody would answer for its shards, as long as the client asks
+for none of their keys. So a node answers also for the shards that a client may *believe* it to lead:
 
 * all of them, for some seconds after another node led any: the client may have looked before that, and connected since;
 * later those that the node led when the client connected, and no longer leads, until it has sent the client elsewhere
   once (MOVED): libraries look at the map then.
 
-A client may thus be told a key twice, as in any SCAN. What must not be done or counted twice (DBSIZE) it cannot be told
-so: there the connection is closed, and libraries look at the map when they have lost one. No other command is a reason
-to close: libraries send all that a process wants over one connection, and the rest of it would fail with that.
+A client may thus be told a key twice, as in any SCAN. That is not possible for what must not be done or counted twice
+(DBSIZE): there the connection is closed, and libraries look at the map when they have lost one. No other command is a
+reason to close: libraries send all that a process wants over one connection, and the rest of it would fail with that.
 
 Example. Node 1 starts again. A client looks at the map while nodes 2 and 3 lead all, and then node 1 leads again.
 Without this a SCAN that the client makes at nodes 2 and 3 would lack a third of the keys.
@@ -68,7 +68,7 @@ class OwnPart:
         """When the shard at a place has last got slots of one that this node leads, or has led."""
 
     def on_slots_moved(self) -> None:
-        """Slots are other shards' now."""
+        """Slots have moved to other shards."""
         now_ms, before, self._owners = self._node.steady_ms, self._owners, self._node.slot_map.owners
         self._moved_ms = now_ms
         for source, to in _changes(before, self._owners):
@@ -76,7 +76,7 @@ class OwnPart:
                 self._given_ms[to] = now_ms
 
     def places(self, command: Command, session: Session) -> list[int]:
-        """The places of the shards that the node answers for. What nobody leads for now is among them, and waited for,
+        """The places of the shards that the node answers for. Shards without a leader are included, and waited for,
         so that no shard is left out while it is handed over."""
         sides = self._node.sides
         is_operators = "admin" in command.flags  # an operator asks one node about the cluster (REDRAFT MOVES)
@@ -88,7 +88,7 @@ class OwnPart:
         return list(range(len(sides)))
 
     def is_asked_by_old_map(self, session: Session, command: Command) -> bool:
-        """Whether a client is to look at the map before it is answered."""
+        """Whether a client may go by an old map, and must be disconnected so that it fetches a new one."""
         if command.has_keys or command.kind is Kind.SESSION or session.is_guest or _may_be_twice(command):
             return False
         return len(self.places(command, session)) < len(self._node.sides) and bool(self._believed(session))

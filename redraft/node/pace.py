@@ -1,8 +1,8 @@
 """The times that Raft goes by: how they follow from the settings, also while these change, and where nodes differ.
 
 Leases are safe whatever each node's settings are, since every answer to a leader tells how long it promises (see
-`raft.leader`). But they are as short as the shortest promises of a majority. So a leader says once when another node's
-settings are not its own.
+`raft.leader`). But they are as short as the shortest promises of a majority. So a leader logs a warning, once, when
+another node's settings differ from its own.
 """
 
 from __future__ import annotations

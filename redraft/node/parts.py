@@ -123,7 +123,7 @@ class Parts:
     slot_map: SlotMap
     splitting: Splitting
     front: Front
-    """Takes what clients have sent to the side that it concerns: where there is one, that is its router."""
+    """Takes clients' commands to the side of their shard: the switch or, with only one shard, the router."""
 
     # Other nodes.
     away: Away
@@ -186,7 +186,7 @@ class Parts:
         self.serves = False
         """Whether data may be read and written here: this node leads, and is sure of it."""
         self.plain = False
-        """Whether commands of plain sessions may take the short road."""
+        """Whether commands of plain sessions may skip the resolver (see `router`)."""
         self.shutdown_requested: ShutdownRequest | None = None
 
         # Set by the server.
@@ -203,7 +203,7 @@ class Parts:
         self.prepared_snapshot: Index | None = None
         """The index of the snapshot that was received, and can be installed."""
         self.reads_snapshot = False
-        """Whether a thread works on one that is being received."""
+        """Whether a thread works on a snapshot that is being received."""
         self.wanting_snapshot: list[NodeId] = []
         """Nodes that the server shall send a snapshot to."""
         self.sending_snapshots: dict[NodeId, tuple[int, int]] = {}

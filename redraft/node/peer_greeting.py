@@ -12,20 +12,20 @@ both names), and an answer cannot be used a second time or in the other directio
 → length (4 bytes, little endian), frame (see `frames`)
 ```
 
-Versions before feature level 2 know no introductions (`Introduction`). One that is greeted at such length says that it
-is the wrong number of arguments, and is greeted without; one that greets without is answered without, until the table
-says that all know better.
+Versions before feature level 2 know no introductions (`Introduction`). Such a node answers one with "wrong number of
+arguments", and is greeted again without it. A greeting without an introduction is answered without one, until the table
+says that all nodes know them.
 
 Without a `cluster-secret` the password (`requirepass`) is the secret, if there is one: else anyone who is kept out as a
 client would come in as a node. A password is weaker than a secret should be, and anyone who names the cluster is shown
-a proof made with it: so it is stretched first, that guessing takes long.
+a proof made with it: so it is stretched first, which makes guessing slow.
 
 The version changes only where nodes of two versions could not understand each other; they refuse each other then. What
 they can pass over, or ask the feature level for (`levels`), does not change it.
 
 The address is where the one that dials is to be reached: a node that was admitted a moment ago may know nobody else of
-the cluster as it is now, and could not answer its leader. With SNAPSHOT for FRAMES the bytes of a snapshot follow (see
-`server.snapshots`), which shall not hold up heartbeats; with PULSE the node's pulse (see `pulse`).
+the cluster as it is now, and could not answer its leader. With SNAPSHOT in place of FRAMES the bytes of a snapshot
+follow (see `server.snapshots`), which shall not hold up heartbeats; with PULSE the node's pulse (see `pulse`).
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ def _stretched(password: bytes, cluster_id: str) -> bytes:
 
 
 class Introduction(msgspec.Struct, frozen=True, array_like=True):
-    """What a node tells of itself beside its name; each proves its own with the rest."""
+    """What a node tells of itself beside its name. Its proof covers the introduction, too."""
 
     run_id: str = ""
     """Drawn at each start: two processes that are one node, by their directories, are told apart by it."""

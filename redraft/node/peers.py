@@ -29,7 +29,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
 
     session: int
     number: int
-    """Counts the session's requests, so that a late reply is known as such."""
+    """Rises with each request, so that a late reply is recognised."""
     database: int
     protocol: int
     commands: bytes
@@ -39,7 +39,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     write_index: int = 0
     """Where the session's last write stands in the log."""
     token: int = 0
-    """The name of the wait, if this is one command that may wait; and then `term` is the only one to execute it in."""
+    """The name of the wait, if this is one command that may wait; it may then be executed only in `term`."""
     term: int = 0
     group: GroupId = FIRST_SHARD_GROUP
     """The shard whose leader is asked."""
@@ -58,7 +58,7 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
     number: int
     data: bytes
     refused: bool = False
-    """Nothing was executed: the receiver does not lead that shard, has none of that name, or a later epoch of it."""
+    """Nothing was executed: the node that was asked does not lead that shard, or the slots are not the shard's."""
     write_index: int = 0
     """Where the session's last write stands in the log."""
     group: GroupId = FIRST_SHARD_GROUP
@@ -87,7 +87,7 @@ class ReadIndex(msgspec.Struct, frozen=True, array_like=True):
     time_ms: int = 0
     """The leader's clock. A read of a key that has expired by this time must go to the leader."""
     refused: bool = False
-    """The receiver does not lead that shard, or has none of that name."""
+    """The node that was asked does not lead that shard, or knows a later epoch of it."""
     group: GroupId = FIRST_SHARD_GROUP
 
 
@@ -137,7 +137,7 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
     echo: int = 0
     """The receiver's last beat."""
     standings: list[Standing] = []
-    """How far the sender is, if that is told: it comes before all else."""
+    """What the sender has promised (see `standing`); it is read before the Raft messages."""
     uses: list[KeyUses] = []
     published: list[Published] = []
     """In the order in which clients have published them."""

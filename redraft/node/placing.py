@@ -57,7 +57,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("redraft.cluster")
 
 LOOK_TICKS = 10
-"""Raft ticks between two looks whether the groups' members are those that the table wants."""
+"""Raft ticks between two checks that the groups' members are those that the table wants."""
 TELL_AGAIN_TICKS = 50
 """Raft ticks after which nodes are told again who leads the shards that they do not hold."""
 LAST_LOOKS = 6
@@ -130,18 +130,18 @@ class Placing:
         self._gone: dict[NodeId, int] = {}
         """Nodes with a link to here that are no longer in the cluster, and how many looks have found that."""
         self._announced = False
-        """Whether the table's record of this node is up to date, or an update was proposed."""
+        """Whether an update of this node's record in the table is proposed and not decided yet."""
         self._letting_go: set[GroupId] = set()
         """Shards that this node was taken out of, while the config group is asked for the newest table, or told that
         nothing is left here."""
         self._told: dict[NodeId, dict[GroupId, Term]] = {}
         """What each node that has a link to here was told of the shards that this one leads: in which term."""
         self._tell_again_at = 0
-        """The tick in which all of that is said once more."""
+        """The tick in which all nodes are told again which shards this one leads."""
         self._leavers: dict[NodeId, list[Side]] = {}
         """The shards that each node is taken out of, or has not let go of yet."""
         self._leavers_of = 0
-        """The version of the config table that this was made of."""
+        """The version of the config table from which `_leavers` was computed."""
         self._silent_since_ns: dict[NodeId, int] = {}
         """Since when this node, which leads the config group, has not heard others."""
 
@@ -326,8 +326,9 @@ class Placing:
                 node.changes.ask(Cleared(group, node.id, record.placed), partial(self._on_cleared, group))
 
     def _has_too_much(self, side: Side, record: ShardRecord) -> bool:
-        """Whether this node has data of a shard that it should not have, as far as its table says. Where that does not
-        say that it was taken out, the shard's leader must: one with an older table may just have made it a member."""
+        """Whether this node has data of a shard that it should not have, as far as its table says. Unless the table
+        says that it was taken out, the shard's leader must say so: a leader with an older table may just have made it a
+        member."""
         raft = side.shard.raft
         if raft.conf.is_unknown or not self._node.config.table.copies:
             return False
@@ -389,7 +390,7 @@ class Placing:
 
     def _knows_all_changes(self, side: Side) -> bool:
         """Whether this node's table is as new as that by which any leader of a shard has changed its members. An older
-        one wants what is put right already."""
+        table would undo those changes."""
         applied, leader = side.shard.applied, side.shard.raft.leader
         return self._node.config.table.version >= applied.table_version and (
             leader is None or applied.index >= leader.first_index

@@ -8,7 +8,7 @@ before it are *skipped*: Raft counts them, and that is all. They are counted as 
 anything: a node that hears its leader in the middle of a sleep begins a promise then, and what had passed by then is no
 part of it. Heartbeats leave with the ticks that are taken, so an idle leader sends fewer.
 
-Invariant: after a message was read, no more ticks are counted than time has passed since, and one.
+Invariant: the ticks counted since a message was read exceed the time that has passed by one tick at most.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class RaftClock:
         self._ticked_ns = node.clock.monotonic_ns()
         """When the last tick was."""
         self._ahead = 1
-        """Which tick from then on is taken next; those before it are skipped."""
+        """Which tick after the last one is taken next; those before it are skipped."""
         self.next_ns = self._ticked_ns + self._tick_ns
         """The monotonic time of the next tick that is taken."""
         self._sleeps = False
@@ -71,7 +71,7 @@ class RaftClock:
             self._sleeps = True
             # What was read just now may be later than the tick that is due by now: that is not made up for.
             self._ticked_ns = max(self._ticked_ns, node.clock.monotonic_ns() - tick_ns)
-            # Others speak to it soon, so its pulse is to miss it when it does not wake by then.
+            # Other nodes will wake it soon, so its pulse reports it as held up if it has not woken by then.
             node.liveness.expect_progress(self._ticked_ns + min(ahead - 1, ASLEEP_INTERVALS) * tick_ns)
         self.next_ns = self._ticked_ns + ahead * tick_ns
 

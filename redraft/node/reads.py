@@ -1,6 +1,6 @@
 """Reads at a node that does not lead: from its own data, once they are known to be new enough.
 
-Theory (design section 8; thesis section 6.4). A read is linearizable if it sees all that was acknowledged before it
+Theory (Ongaro's thesis, section 6.4). A read is linearizable if it sees all that was acknowledged before it
 began. What that is, only the leader can tell: so this node asks it, once a tick for all reads that came in meanwhile,
 for a *read index*; the leader answers at once while it has a lease, or else after a round of heartbeats; and when this
 node has applied that far, it executes the reads. The leader is spared the reads themselves.
@@ -13,7 +13,7 @@ What many clients have sent alike is executed in one go (`crowd`).
 
 Reads that nobody answers in time, or that wait for entries that do not come, are passed on to the leader like any other
 command, as are those that stand with a write in one pipeline. One that may wait for its keys (XREAD) waits here. A read
-of which nothing is demanded (`stale`, READONLY) is executed at once, by the time that this node takes it to be; it only
+that accepts stale data (`stale`, READONLY) is executed at once, by the time that this node takes it to be; it only
 waits for the session's own writes.
 
 Invariants: a session waits here with at most one run of reads, and is blocked meanwhile; a round is asked for only
@@ -110,7 +110,7 @@ class Round:
         self.index: Index | None = None
         """The entry that must be applied first; None until the leader has answered."""
         self.time_ms: int | None = None
-        """The time by which keys are there or gone; None for this node's own."""
+        """The leader's time, which decides whether keys have expired; None to use this node's own."""
         self.ticks = 0
 
 
@@ -203,7 +203,7 @@ class Reads:
                 self._execute(found.reads, found.time_ms, Permission(Right.INDEX, found.as_of))
 
     def read_now(self, session: Session, commands: list[list[bytes]]) -> None:
-        """Execute reads from what is here, once this session's own writes are."""
+        """Execute reads on this node's data, once the session's own writes are applied here."""
         shard = self._node.shard
         write_index = session.written.get(shard.group, 0)
         if write_index <= shard.applied.index:
@@ -338,7 +338,7 @@ class Reads:
         node = self._node
         if 0 < epoch < node.config.table.epoch_of(node.shard.group):
             node.peers.send_read_index(sender, ReadIndex(number, refused=True, group=node.shard.group))
-        elif node.leadership.permission() is not None:  # `serves` may be of before a rest
+        elif node.leadership.permission() is not None:  # `serves` may be out of date after a rest
             self._answer(sender, number, node.shard.raft.commit_index)
         elif node.shard.raft.leader is not None:
             context = self._new_context()
@@ -376,7 +376,7 @@ class Reads:
     # How far behind this node is.
 
     def on_raft_message(self, message: AnyMessage) -> None:
-        """A message of the group has come; the leader's tell how far it is."""
+        """A message of the group has come; those from the leader carry its commit index."""
         if isinstance(message, Append | Heartbeat) and message.sender == self._node.shard.raft.leader_id:
             self._last_heard_ns = self._node.clock.monotonic_ns()
             commit = message.commit if isinstance(message, Append) else message.whole_commit

@@ -1,4 +1,4 @@
-"""Removing keys whose time is over, at the pace at which it comes.
+"""Removing expired keys, as fast as they expire.
 
 Theory. A key is gone for every reader at its deadline (`shard.present`); what is left to do is to let go of its memory.
 The leader proposes that, an entry for a slice of the keys that are due, earliest deadline first, so that every replica
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from redraft.shard.shard import Shard
 
 INTERVAL_MS = 10
-"""How long it waits between two looks at what is due, if one slice was enough last time."""
+"""The time between two checks for expired keys, if one slice was enough last time."""
 FEW_KEYS = 200
 """The least size of a slice: more keys will be due by the time that it is executed."""
 MOST_KEYS = 1000

@@ -1,7 +1,7 @@
 """A node's replica of a shard: what was gathered is proposed, what is committed is executed and answered.
 
-`drive_raft` goes on as long as there is something to do before anything must be durable. Then it hands that out, and is
-called again once it is.
+`drive_raft` goes on as long as there is something to do before anything must be durable. Then it returns that Ready,
+and is called again once the Ready is durable.
 """
 
 from __future__ import annotations
@@ -50,9 +50,9 @@ log = logging.getLogger("redraft.node")
 
 
 QUIET_NS = 20_000_000
-"""New keys are put in order when no input has come for so long, if nobody has asked for them before."""
+"""New keys are sorted into the key order when no input has come for so long, if nobody has asked for them before."""
 SETTLE_NS = 1_000_000
-"""How much of a tick goes into that."""
+"""How much of a tick goes into sorting new keys."""
 SETTLE_KEYS = 32
 APPLY_MS = 20
 """How long a tick applies entries that other leaders have committed; the next tick follows at once."""
@@ -333,7 +333,7 @@ class Replica:
                 outgoing[session] = None
                 if session.backlog and not session.segments and not node.turns.rests(session):
                     resumed.append(session)
-        if resumed:  # what they do next finds those served whom these batches have served
+        if resumed:  # answer the waits that these batches have served, before other sessions go on
             node.blocking.on_served(self._shard.executor.take_served())
             for session in resumed:
                 node.desk.resume(session)

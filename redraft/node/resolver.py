@@ -1,6 +1,6 @@
 """Where a command is executed: the one place in which that is decided.
 
-Theory (design section 9). A command that names data is executed by a node that may serve them; which one does, and
+Theory. A command that names data is executed by a node that may serve them; which one does, and
 whether now, follows from the command's declaration, its session, and what this node knows of who leads. The first row
 that fits counts:
 
@@ -14,7 +14,7 @@ that fits counts:
 | `HERE`     | it concerns its session or this node; or it needs data, and this node may serve them |
 | `MOVED`    | with `redirect moved` its client is to ask the leader itself (`redirect`) |
 | `HERE`     | MULTI queues it |
-| `OWN_DATA` | a read of which only is demanded that it shows what this node has (`read-consistency stale`, READONLY) |
+| `OWN_DATA` | a read that accepts this node's data, however old (`read-consistency stale`, READONLY) |
 | `NO_DATA`  | a script with the flag `allow-stale`, where a leader was waited for in vain; it runs here, without data |
 | `INDEX`    | a read from this node's data, once the leader has said how new they must be (`reads`) |
 | `LEADER`   | all else is forwarded to the leader (`forwarding`), also reads where the shard's data are not here |
@@ -257,7 +257,7 @@ class Resolver:
         return Resolved(Where.LEADER)
 
     def _lacks_writes_of(self, session: Session) -> bool:
-        """Whether this node has yet to apply what it has told a session to be done."""
+        """Whether this node has yet to apply a write that it has acknowledged to a session."""
         shard = self._node.shard
         return session.written.get(shard.group, 0) > shard.applied.index
 

@@ -2,10 +2,9 @@
 
 Theory. A shard in which nothing has happened for a while needs no heartbeats: what they tell is whether nodes live, and
 that is the same for all shards. So its leader has the group rest (`raft.member`), and Raft's ticks pass its side by at
-every member. It wakes when there is something to do there (`Node.stir`), and when the node of another member is not
-what it was: it is silent, or its link is new or gone. That costs nothing while all nodes are there, and no shard is
-left without a leader behind a cut: a member that does not hear the leader's node wakes as a follower that has heard
-nothing.
+every member. It wakes when there is something to do there (`Node.stir`), and when another member's node falls silent,
+or its link is opened or lost. That costs nothing while all nodes are there, and no shard is left without a leader
+behind a cut: a member that does not hear the leader's node wakes as a follower that has heard nothing.
 
 Nodes hear of each other twice a second anyway (`door`), also where they have nothing to say.
 
@@ -177,8 +176,8 @@ class Resting:
             side.idle_ticks += ticks
 
     def ticks_to_due(self) -> int:
-        """Which Raft tick from now on is the next that the node must take, if nothing happens before: the first, unless
-        it is idle. (Where it is alone, and nobody has to hear it, that is at once.)"""
+        """In how many Raft ticks the node must tick again if nothing happens before: 1 unless it is idle. (A node that
+        is alone counts as idle after one tick without work.)"""
         node = self._node
         side = node.sides[0]
         if not side.idle_ticks or len(node.awake) > 1:
@@ -255,7 +254,7 @@ class Resting:
         return max(self._election_ticks(), 2 * beat_ticks + 1)
 
     def _wake_with(self, peer: NodeId, silent_ticks: int) -> None:
-        """Wake all shards that a node is a member of; of those that it leads nothing has come for `silent_ticks`."""
+        """Wake all shards of which a node is a member; in those that it leads, it was silent for `silent_ticks`."""
         for side in self._node.sides:
             raft = side.shard.raft
             if side.rests and peer in raft.conf.members():

@@ -3,7 +3,7 @@
 Theory. What counts is what the keys take (`keyspace.sizes`), not what the process has: so memory is full the moment a
 write is executed, and is free again the moment a key is gone. But a write is let in before it is executed. So while all
 that is under way surely fits, whatever becomes of it, writes are let in without a further look: that is what
-`left_bytes` says, and without a limit it is all there is to it. When it may not fit, a client's next command waits
+`left_bytes` says, and without a limit nothing else is checked. When it may not fit, a client's next command waits
 until its earlier writes are executed, and what the keys take then decides, as in Redis. What can be evicted is room,
 too: as long as there is any, `node.evictor` makes it, and nobody is refused.
 
@@ -12,8 +12,8 @@ Where the disks of most nodes are nearly full there is no room either (`node.dis
 Only the node that serves decides, by its own `maxmemory`; what it has let in every replica executes.
 
 The limit is the node's. Where it has several shards, each evicts a part of the excess in proportion to its evictable
-bytes, also where only the others are written to. Less than half a key is nothing: else each write to a shard that has
-few keys would cost it one of them.
+bytes, also where only the others are written to. A part of less than half an average key is dropped: else each write to
+a shard that has few keys would cost it one of them.
 
 Invariant: `left_bytes` is looked at anew in each tick, after each batch that was executed, and after each change of the
 limit or of the policy.
@@ -126,7 +126,7 @@ class Room:
                 side.visit()
 
     def seen(self) -> Seen:
-        """What was seen of this shard last."""
+        """This shard's memory figures, from the cache if it has them."""
         if self._seen is None:
             keyspace = self._host.shard.keyspace
             keys = sum(map(len, keyspace.databases.values()))
@@ -140,7 +140,7 @@ class Room:
         return used, self._peak_bytes
 
     def peak_bytes(self, used: int) -> int:
-        """The most that was ever seen to be used; `used` is now, with what is beside the keys."""
+        """Record `used`, which includes memory besides the keys, and return the highest use ever seen."""
         self._peak_bytes = max(self._peak_bytes, used)
         return self._peak_bytes
 

@@ -1,6 +1,6 @@
 """Routing: what becomes of each command that a client sends.
 
-Theory (design section 2). A session's commands take effect in its order. A read with nothing of the session's pending
+Theory. A session's commands take effect in its order. A read with nothing of the session's pending
 is executed at once. A write is put into its shard's open batch and its reply waits in a segment. A read behind such a
 write is put into the same batch, unlogged, and is executed in its turn. A session command is executed at once; its
 reply is queued behind the others. A command that changes how *earlier* replies are encoded or sent (HELLO, RESET,
@@ -10,7 +10,7 @@ backlog.
 `route` is the hot path and flat on purpose: a plain session (no MULTI, authenticated, …) on a plain node (no monitor,
 not paused, not loading) pays one table look-up and one arity check before its handler. All else is in `act`.
 
-The two roads must answer alike, so they stand in one file, which is longer than most.
+The two paths must answer alike, so they stand in one file, which is longer than most.
 """
 
 from __future__ import annotations
@@ -359,7 +359,7 @@ class Router:
         if session.parser.error is not None:
             session.refuse_protocol()
 
-    # The long road.
+    # The slow path.
 
     def answer_run(self, session: Session, found: Resolved, commands: list[list[bytes]], start: int) -> int:
         """Answer the commands from `start` on that fare as the one before them, which was just answered as `found`
@@ -452,8 +452,9 @@ class Router:
         session.cut_off()
 
     def show(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        """Show a command to the monitoring sessions, once it was executed or is on its way into the log. (Redis says of
-        scripts that they are skipped, since it shows them earlier than others.)"""
+        """Show a command to the monitoring sessions, once it was executed or is on its way into the log. (Scripts are
+        shown although they have the flag `skip_monitor`: Redis sets it since it shows them earlier than other
+        commands.)"""
         if not self._node.observer.monitors or "admin" in command.flags:
             return
         if "skip_monitor" not in command.flags or command.group == "scripting":

@@ -4,8 +4,8 @@ Theory. A cursor is a place among the keys (`keyspace.key_places`), which begins
 to be asked next, at whatever node. One call asks one shard, up to the end of its slots in a row.
 
 Where clients ask each leader for its part (`redirect moved`), the cursor begins with a *view*, which stands for the
-slots that the node has answered for. Once these are others, it answers for all slots from there on. So what it answered
-for at the beginning it answers for to the end, though that has gone to a node that is past it. A scan may tell a key
+slots that the node has answered for. Once the node's slots change, it answers for all slots from there on. So it
+answers for its first slots to the end, even if they have gone to a node whose scan is past them. A scan may tell a key
 twice then, as in Redis, and leaves none out.
 
 Example. Node 1 leads shard 1 and node 2 shard 2. Both are scanned: node 2 to its end, node 1 half-way, when shard 1
@@ -33,14 +33,14 @@ if TYPE_CHECKING:
 LAST = encode(b"0", 2)
 """The cursor at the end of a scan."""
 ALL = 1
-"""The view of a node that answers for all slots, since it had others when the scan began. 0 is that of one which did so
-from the beginning."""
+"""The view of a node that answers for all slots because its own have changed during the scan. A node that has answered
+for all slots from the beginning has the view 0."""
 VIEWS = 1 << 16
 
 
 def scan(slot_map: SlotMap, shards: int, shown: AbstractSet[int], argv: list[bytes]) -> tuple[list[Share], PutTogether]:
-    """What is to be asked for a call of SCAN, and how that makes its answer. `shown` are the places of those of all
-    shards that the node answers for. Raises CommandError."""
+    """What is to be asked for a call of SCAN, and how that makes its answer. `shown` has the places of the shards that
+    the node answers for, out of `shards` in all. Raises CommandError."""
     view, cursor = divmod(parse.cursor(argv[1]), PLACES)
     if view >= VIEWS:
         view = cursor = 0  # no cursor of this server: whoever uses it begins anew

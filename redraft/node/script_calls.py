@@ -79,10 +79,10 @@ class Call:
         self._time_us = 0
 
     def begin(self, position: int) -> None:
-        """Only scripts that may write run in series."""
+        """Do nothing: only scripts that may write run in series."""
 
     def write_blindly(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """No other run names a blind write."""
+        """Do nothing: only a series of scripts that may write has blind writes."""
 
     def call(self, argv: list[bytes]) -> Any:
         """Nothing can be called while a library of functions is loaded."""
@@ -146,7 +146,7 @@ class WritingCall(Call):
         self._trial.begin_call(position)
 
     def write_blindly(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Later calls of the series have begun by a blind write each."""
+        """Later calls of the series have each begun with a plain SET, a *blind write* (`blind.lua`): do those."""
         command = self._scripts.blind
         assert command is not None
         name = command.name.upper().encode()
@@ -195,7 +195,7 @@ class WritingCall(Call):
         return self._trial.time_ms
 
     def _may_not_grow(self) -> bool:
-        """Whether a script is held back where there is no room: not one that has written already."""
+        """Whether a script is refused where there is no room: it lacks `allow-oom`, and has not written yet."""
         return "allow-oom" not in self._flags and not self._trial.has_written()
 
 
@@ -260,7 +260,7 @@ class StaleCall(Call):
 
 
 class ShownCall(Call):
-    """A run while somebody monitors: what is called, and not refused, is shown, as in Redis behind the script."""
+    """A run while a client monitors: each command that is not refused is shown after the script, as in Redis."""
 
     __slots__ = ()
 

@@ -8,8 +8,8 @@ A script that was run once can be called by its SHA-1 at every node, also after 
 into the log with what it does first (`keyspace.library`). What the log of the shard does not know, the node may have
 seen (`seen_scripts`).
 
-TIME stands still while a script runs, as in Redis, and no two scripts that write see the same microsecond: many take it
-for a name that nobody else has.
+TIME stands still while a script runs, as in Redis, and no two scripts that write see the same microsecond: many scripts
+use it as a unique name.
 
 The file is long because the three ways to run a script share what was compiled, and the rules of what it may call.
 """
@@ -83,7 +83,7 @@ NEEDS_NO_ROOM = ("no-writes", "allow-oom")
 NEEDS_NO_LEADER = frozenset({"no-writes", "allow-stale"})
 MAY_WRITE = "ERR Can not execute a script with write flag using *_ro command."
 MOST_COMPILED = 1000
-"""Scripts that are kept compiled; and calls of commands that are known to be allowed."""
+"""The size limit of the caches of compiled scripts and of allowed calls."""
 
 
 class Host(Protocol):
@@ -141,7 +141,7 @@ class Scripts:
         self._callable.clear()
 
     def follow(self, shard: Shard) -> None:
-        """These are the shard's scripts."""
+        """Make this the runner of the shard's scripts."""
         shard.trial.surroundings = self
         shard.executor.read_context.scripts = self
         self.lookups = shard.executor.lookups
@@ -216,7 +216,7 @@ class Scripts:
             self.busy.end()
 
     def _look_up_script(self, trial: Trial, word: bytes, *, by_sha: bool) -> Script:
-        """The script that a call names by its source or its SHA-1; if no replica knows it, they will."""
+        """The script that a call names by its source or its SHA-1; its source is logged if the shard lacks it."""
         library = trial.keyspace.library
         source = self._source(library, word) if by_sha else word
         script = self.compile(source)
@@ -338,7 +338,7 @@ class Scripts:
             return False  # only a leader can say that there is no such script
 
     def run_without_data(self, command: Command, context: SessionContext, argv: list[bytes]) -> Any:
-        """Run what `allows_stale` at a node without a leader. Raises CommandError."""
+        """Run a script for which `allows_stale` holds, at a node without a leader. Raises CommandError."""
         flags, run = self._look_up_here(command, argv)
         self._admit(flags)
         self._node.seen_scripts.look_at(command, argv)

@@ -1,11 +1,11 @@
 """The scripts that one node has seen, whatever shard they were called for.
 
-To a client a node is a Redis: once that has been sent a script, it is called by its SHA-1, and libraries count on that.
+To a client a node is a Redis: once a node has been sent a script, libraries count on calling it there by its SHA-1.
 But a logged script (`keyspace.library`) is known only to its own shard, and a read-only script is in no log. So each
 node also keeps every source from the moment it receives it: the next command of the same pipeline may call it, for
 another shard.
 
-* Where a shard that it leads does not know a script, this node may.
+* If a shard that this node leads does not know a script, the node's own copy is used.
 * The first call by SHA-1 that it passes on to each leader of a shard takes the source along.
 
 SCRIPT FLUSH of any shard forgets all.
@@ -72,7 +72,7 @@ class SeenScripts:
         return self._sources.get(sha)
 
     def passed_on(self, shard: Shard, command: Command, argv: list[bytes]) -> list[bytes]:
-        """A command that the leader of a shard is sent: with the source of its script, if it may need that."""
+        """The command to forward to a shard's leader: EVALSHA becomes EVAL if the leader may lack the script."""
         if NAMES_SCRIPT not in command.traits:
             return argv
         sha = argv[1].lower().decode("latin-1")

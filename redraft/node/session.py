@@ -93,7 +93,7 @@ class Blocked:
         self.timer: Timer | None = None
         """What calls `on_timeout`."""
         self.is_given_up = False
-        """Whether its client sends no more, and wants what has come by now or nothing."""
+        """Whether the client has stopped sending, so that the wait is being ended (`Desk.end_wait`)."""
 
 
 class Session:
@@ -208,15 +208,16 @@ class Session:
         self.reads_stale = False
         """READONLY: a node that does not lead may answer reads from what it has."""
         self.on_unknown_outcome = ""
-        """What the client wants to notice of a lost leader (CLIENT ON-UNKNOWN-OUTCOME); where this is empty, the
-        setting counts."""
+        """Whether a lost leader gives the client an error or closes its connection (CLIENT ON-UNKNOWN-OUTCOME); where
+        this is empty, the setting counts."""
         self.redirect = ""
         """What becomes of its commands for keys that other nodes lead (CLIENT REDIRECT); where this is empty, the
         setting counts."""
         self.written: dict[GroupId, int] = {}
         """The index in each shard's log of the last write that it was answered, as far as that was noted."""
         self.side = 0
-        """The place among the node's sides (`node.side`) of the shard whose keys it watches; a guest is of that one."""
+        """The place among the node's sides (`node.side`) of the shard whose keys it watches; for a guest, of its
+        shard."""
         self.map_version = 0
         """The version of the node's map of slots by which a guest's commands were found to be of that side, or by which
         a client has begun to watch keys."""
@@ -230,7 +231,7 @@ class Session:
         """When the wait of its next command began, by the state's time, if it had begun under an earlier leader; else
         0."""
         self.wait_token = 0
-        """A guest's: the name that its node has given to the wait of its next command; 0 for none."""
+        """For a guest, the token that its node has given to the wait of its next command; 0 for none."""
         self.hello: Hello | None = None
         """The greeting of another node, which must still prove who it is."""
         self.link: Link | None = None
@@ -251,7 +252,7 @@ class Session:
         self.killed = False
         self.closed = False
         self.plain = True
-        """Whether commands may take the short road once they are looked at."""
+        """Whether its commands may skip the resolver (see `router`)."""
 
     # The facts that `plain` follows from.
 
@@ -379,7 +380,7 @@ class Session:
         return segment
 
     def reply(self, reply: Any) -> None:
-        """Answer the present command, if the client wants that. NO_REPLY: a batch will, or somebody else."""
+        """Answer the present command, if the client wants that. NO_REPLY means that the reply comes later, or never."""
         if reply is NO_REPLY:
             return
         if self.reply_mode is ReplyMode.ON:
@@ -388,8 +389,8 @@ class Session:
             self.set_reply_mode(ReplyMode.ON)
 
     def taker_of(self, batch: Batch) -> Segment:
-        """The segment that gets the reply of the present command when `batch` is applied. It leads nowhere when the
-        client wants none; what the client sends next stands behind the command all the same."""
+        """The segment that gets the reply of the present command when `batch` is applied. Its content is dropped if the
+        client wants no reply; what the client sends next stands behind the command all the same."""
         segment = self.segment_for(batch)
         if self.reply_mode is ReplyMode.ON:
             return segment

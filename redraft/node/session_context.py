@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 class SessionContext:
-    """The world of one session command. One object a node; `session` and `permission` are set before each call."""
+    """What one session command sees. Each side has one; `session` and `permission` are set before each call."""
 
     __slots__ = ("in_transaction", "node", "permission", "session")
 

@@ -1,9 +1,9 @@
 """Who owns which slots, after all other nodes of the cluster were lost (`redraft recover`).
 
 Theory. A move of slots is decided in two logs, and the config table hears of it in a third (`keyspace.ownership`). A
-survivor has all three up to some entry each, and not up to the same moment. So a slot may have two owners in them,
-where the source's log ends before the seal, or none, where the destination's ends before it became the owner. Until it
-is settled who has what, all slots are shut, moves rest and nothing is deleted:
+survivor's three logs may end at different moments of a move. So a slot may have two owners in them, where the source's
+log ends before the seal, or none, where the destination's ends before it became the owner. Until it is settled who has
+what, all slots are shut, moves rest and nothing is deleted:
 
 1. Once this node leads all shards and has applied all that their logs hold, it decides (`owners`), and has the config
    table say so (`Settle`).
@@ -13,7 +13,7 @@ is settled who has what, all slots are shut, moves rest and nothing is deleted:
 
 Each step may be repeated after a crash: what was decided stands in the table.
 
-The shards of one node are brought in line, never their keys: what a shard did not have, it does not get.
+Only the ownership of slots is settled; no keys are copied between shards.
 """
 
 from __future__ import annotations
@@ -106,7 +106,7 @@ class Settling:
         return sum(sum(count.values()) for count in counts)
 
     def _steps(self) -> Steps:
-        """Tell all shards."""
+        """Log in each shard which slots it owns, and the libraries of functions that it lacks."""
         table = self._node.config.table
         for group, record in table.shards.items():
             words = b"%d" % table.last_move, b"%d" % record.epoch, pack_slots(record.slots)

@@ -1,9 +1,10 @@
-"""A node's side of a shard: what the parts that concern one shard take for their node.
+"""A node's side of a shard: the node as the parts of one shard see it.
 
-Theory. All that concerns a shard asks its node for that shard and its own (who leads it, what waits for it, its
-flushes) and for what all shards share (clients, other nodes, settings): for its *side* of the node. For the first shard
-that is the node itself, so a node with one shard has nothing else. For each further shard it is a `FurtherSide`, with
-parts of its own for the shard, and the whole node's for the rest. What a tick does is the node's alone (`node`).
+Theory. A part that works for one shard needs the other parts of that shard (who leads it, what waits for it, its
+flushes) and those that all shards share (clients, other nodes, settings). Together they are the shard's *side* of the
+node. For the first shard that is the node itself, so a node with one shard has nothing else. For each further shard it
+is a `FurtherSide`, with parts of its own for the shard, and the whole node's for the rest. What a tick does is the
+node's alone (`node`).
 
 Example. `SET k v` of a client goes to the side of k's shard (`switch`): its `router` puts the write into that shard's
 batch, and the client's reply into the desk that all sides share.
@@ -49,7 +50,7 @@ class Side(Parts):
     awake: list[Side]
     """The sides that get Raft ticks (`resting`)."""
     switch: Switch | None
-    """Takes commands to their sides; None where there is one."""
+    """Takes commands to their sides; None while there is only one side."""
 
     is_visited = True
     is_stirred = False
@@ -95,7 +96,7 @@ class Side(Parts):
                 self.visited.append(side)
 
     def look_at_clock(self) -> None:
-        """A side that was not visited is about to execute something: what is due by now is not shown."""
+        """Update the time of a side that was not visited and is about to execute, so that it hides expired keys."""
         self.whole.tell_time(self)
         if self.shard.raft.leader is not None:
             self.shard.present.set_clock(self.state_ms)
@@ -116,7 +117,7 @@ class Side(Parts):
     # What all sides share.
 
     def is_plain(self) -> bool:
-        """Whether the node's state lets commands take the short road. `plain` holds the answer for them."""
+        """Whether the node's state lets commands skip the resolver. The field `plain` caches the answer."""
         node = self.whole
         return not (node.loading or node.observer.monitors or node.pause.in_force)
 
@@ -238,6 +239,6 @@ class FurtherSide(Side):
 
 
 def share_config(side: Side) -> None:
-    """The node has its config group."""
+    """Give a side the parts that exist once the node has its config group."""
     for name in SHARED_LATER:
         setattr(side, name, getattr(side.whole, name))

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 MOST_AT_ONCE = 1000
 """The most commands that are sifted at a time: about two milliseconds of a turn."""
 MOST_IN_A_ROW = 16
-"""So many mistakes in a row pay for the run that they end."""
+"""More mistakes in a row than this are not sifted: refusing them together is cheap enough."""
 
 
 class Host(Protocol):

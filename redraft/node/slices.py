@@ -72,7 +72,7 @@ class Slices:
             self.unfinished[-1].took_ns, self.unfinished[-1].on_end = took_ns, on_end
 
     def step(self) -> None:
-        """Do a tick's slice, for one after the other."""
+        """Do one slice of the next unfinished command; the commands take turns."""
         if not self.unfinished:
             return
         work, began_ns = self.unfinished[0], self._clock.monotonic_ns()

@@ -1,11 +1,11 @@
 """Which of a node's sides has each slot, as far as this node knows.
 
-Theory (design section 12). The config table says whose each slot is. A move is decided by the logs of two shards
-(`keyspace.ownership`), and the table hears of it after that. So where this node has one of the two, it goes by that: a
-slot that was sealed and is not given yet is *shut*, and commands for it wait. A slot is also shut if a local replica
-has given it away while the table, or a move in it, still leads there: the table is behind, and a later version will
-name the owner.
-After a recovery all slots are shut until it is settled who has each (`settling`).
+Theory. The config table says which shard owns each slot. A move is decided by the logs of two
+shards (`keyspace.ownership`), and the table hears of it after that. So where this node holds one of the two shards, it
+goes by that shard's log: a slot that was sealed and is not given yet is *shut*, and commands for it wait. A slot is
+also shut if a local replica has given it away while the table, or a move in it, still leads there: the table is behind,
+and a later version will name the owner. After a recovery all slots are shut until it is settled who has each
+(`settling`).
 
 What this leaves out: what waits while a slot is shut (`switch`), and how slots move (`moving`).
 """
@@ -75,8 +75,8 @@ class SlotMap:
         """Moves that this node has carried out, and of which the config table says nothing yet."""
         self._epochs: dict[GroupId, int] = {}
         self._made_of: tuple[list[tuple[int, SlotRanges]], int, int] | None = None
-        """What `refresh` has found last: which slots go to which place, later ones in place of earlier ones; and those
-        that are shut; and how many sides there were."""
+        """The inputs of the last `refresh`: the slots of each place (later pairs override earlier ones), the shut slots
+        as bits, and the number of sides."""
         for place, (first, last) in enumerate(slot_ranges(shards)):
             self.places[first : last + 1] = [place] * (last + 1 - first)
 

@@ -2,10 +2,10 @@
 
 Theory. Only the node that executes a command knows how long it took, and only the node that has the client knows who
 sent it. So a leader tells the client's node of each slow command, and that node enters it in its own SLOWLOG and
-answers who the client is, whose address and name the leader's SLOWLOG then shows. What is slow for a node's clients its
-own setting says, so each node tells the others of that; of commands that are not slow nothing is said at all.
+answers who the client is, whose address and name the leader's SLOWLOG then shows. A node's own setting says what is
+slow for its clients, so each node tells the others its threshold. Commands that are not slow cause no messages.
 
-What this leaves out: what the others execute of the log. Nobody has sent it to them.
+What this leaves out: the entries that followers apply, since no client has sent those to them.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class SlowElsewhere:
         self._slowlog = slowlog
         self._refresh = refresh
         self._slow_from: dict[NodeId, int] = {}
-        """What each of the other nodes has told, in microseconds."""
+        """The SLOWLOG threshold of each other node, in microseconds."""
         self._told: list[tuple[Session | None, SlowCommand]] = []
         """Commands of this node's clients that the frame at hand tells of, and that SLOWLOG does not have yet."""
 
@@ -92,7 +92,7 @@ class SlowElsewhere:
             self._refresh()
 
     def on_executed(self, guest: Session, words: list[bytes], took_us: int, number: int) -> None:
-        """A command of another node's client took so long here, and is an entry of this node's SLOWLOG or not."""
+        """A guest's command was slow: tell its node. `number` is its entry in this node's SLOWLOG, or NOT_SHOWN."""
         asker = self._node.sides[guest.side].guests.maybe_asker(guest)
         if asker is None:
             return
@@ -101,7 +101,7 @@ class SlowElsewhere:
             self._node.peers.tell_slow(peer, SlowCommand(session, words, took_us, number))
 
     def on_word(self, sender: NodeId, word: SlowWord) -> None:
-        """A node has said something."""
+        """Another node has sent its threshold, a slow command, or the client of one."""
         node = self._node
         if isinstance(word, SlowFrom):
             self._slow_from[sender] = word.slower_than_us
@@ -128,7 +128,7 @@ class SlowElsewhere:
         return senders.popleft() if senders else None
 
     def on_turn(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        """It is the turn of a command that was passed on, in a transaction whose other commands are executed here."""
+        """Enter a transaction's forwarded command in SLOWLOG, if it was slow, in order with those executed here."""
         for position, (client, word) in enumerate(self._told):
             if client is session and word.words == shortened(command.shown(argv)):
                 self._enter(*self._told.pop(position))

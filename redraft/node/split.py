@@ -3,7 +3,7 @@
 Theory. A session stays where its client is. So of a transaction that is passed on, only what needs data (or is the
 leader's business) goes to the leader, with a SELECT before what is of another database; the commands of the session and
 of this node (HELLO, CLIENT SETNAME, CONFIG SET …) are executed here. That is done once the leader has answered, since
-nothing of a transaction may be done whose watched keys were changed; their replies then take their places in the
+nothing of a transaction may be done if its watched keys were changed; their replies then take their places in the
 leader's array. What they mean for the data is known before: which databases they select, and by which protocol the
 array is to be encoded.
 

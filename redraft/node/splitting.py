@@ -1,12 +1,12 @@
 """Dividing shards that have grown too large (`auto-split`), or have too much to do (`auto-split-load`).
 
 Whoever leads a shard sees what its keys take and what is asked of it, and has some of its slots go to another shard,
-as `redraft split` does. One at a time in the whole cluster, and only while no slots move: each part is well below the
-limit then, so nothing goes to and fro.
+as `redraft split` does. The whole cluster splits one shard at a time, and only while no slots move: each part is well
+below the limit then, so nothing goes to and fro.
 
-Load comes and goes, so it must last. For the last of that time it is counted which slots the work is for, and the shard
-is divided where half of it is on either side. A single slot cannot be divided: if most of the work is for one, nothing
-would be won.
+Load comes and goes, so it must last. Towards the end of that time the leader measures the work by slot, and divides the
+shard so that each part gets half of it. A single slot cannot be divided: if most of the work is for one, nothing would
+be won.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("redraft.cluster")
 
 LOOK_TICKS = 100
-"""Raft ticks between two looks."""
+"""Raft ticks between two checks of the shards."""
 BUSY_LOOKS = 6
 """A shard is split after this many checks in a row have found too much load: a minute."""
 MOST_OF_IT = 0.8

@@ -1,6 +1,6 @@
 """Commands that concern several shards: each shard does its share, and one reply is made of theirs.
 
-Theory. How a command can be divided, and its reply put together, Redis declares with it (the command tips
+Theory. Redis declares with each command how it can be divided, and how its reply is put together (the command tips
 `request_policy` and `response_policy`). A share is done for a *part*: a session of this node's own, in the place of the
 client's, which waits meanwhile. So a share goes the way of any command, to whoever leads its shard. The shares are done
 side by side, and each is atomic by itself, but not all together: another client may see one done and another not yet.
@@ -26,8 +26,8 @@ second time (FUNCTION LOAD), the client is answered as for the first.
 The first error counts, where there is one; but a write that some shards have done, or may have done, is answered
 UNKNOWN where another shard has no leader.
 
-What answers by all keys at once cannot be divided (MSETNX), nor can what belongs to a transaction; SCAN goes from shard
-to shard by its cursor, which begins with a slot.
+A command whose outcome depends on all its keys at once cannot be divided (MSETNX), nor can what belongs to a
+transaction; SCAN goes from shard to shard by its cursor, which begins with a slot.
 
 Invariant: a session has at most one command here, and is blocked meanwhile.
 """
@@ -97,7 +97,7 @@ class Again(NamedTuple):
 
     argv: list[bytes]
     places: Callable[[Session], Sequence[int]] | None
-    """Says which shards do it, where the client is answered as for the first time; None where it is looked at anew."""
+    """Returns the shards that repeat it, if the client gets the first answer; None if it is routed anew."""
 
 
 class _Spread(NamedTuple):

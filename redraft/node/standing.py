@@ -29,8 +29,8 @@ class Start(msgspec.Struct, frozen=True, array_like=True):
     ends: dict[int, Position] = {}
     """For each group, the term and the last index of its log, as the start found them."""
     whole: dict[int, int] = {}
-    """The groups in which it had forgotten something, and caught up again in the life that then began: the highest
-    number of the starts that it was told to have forgotten, or its own."""
+    """The groups in which the node had forgotten something and has caught up in this life. Each has the highest number
+    of the starts that the node was told it had forgotten, or this start's own."""
     number: int = 0
     """Which of its starts it is. Those that come after it has caught up have higher numbers than those it forgot."""
 
@@ -91,10 +91,10 @@ class Standing(msgspec.Struct, frozen=True, array_like=True):
     starts: tuple[Start, ...]
     """The sender's last starts."""
     heard: str
-    """The receiver's process that the sender has heard of."""
+    """The token of the receiver's last life that the sender has heard of."""
     groups: tuple[GroupStanding, ...]
     gone: tuple[NodeId, ...] = ()
-    """The last nodes that were of the cluster once and are no more, and so of no group: nobody waits for them."""
+    """The nodes that were last removed from the cluster, and so from all groups: nobody waits for them."""
     disk_is_full: bool = False
     """Whether less than `disk-reserve` is free on the sender's disk."""
 
@@ -116,6 +116,6 @@ def has_forgotten(starts: Sequence[Start], group: int, known: Remembered) -> boo
 
 
 def is_overtaken(starts: Sequence[Start], known: Remembered) -> bool:
-    """Whether a life is known of a node that is none of these, and no earlier than the last of them."""
+    """Whether others know a life of the node that is not among `starts`, and no earlier than the last of them."""
     life = known.newest()
     return bool(life.token) and life.number >= starts[-1].number and all(each.token != life.token for each in starts)

@@ -90,7 +90,7 @@ class Stopping:
             handing_over = [self._hand_over(leadership, raft) for leadership, raft in groups]
             if any(handing_over) and now_ns < self._give_up_ns:
                 return False
-            # What comes back from now on is of another that stops as well: it is not sent to and fro.
+            # Leadership that returns from now on comes from a node that stops too: it is not handed back.
             self._linger_until_ns = now_ns + LINGER_MS * 1_000_000
         if now_ns < self._linger_until_ns:
             return False
@@ -111,7 +111,7 @@ class Stopping:
 
     @staticmethod
     def _hand_over(leadership: Leadership, raft: RaftNode) -> bool:
-        """Whether a group is led here, and somebody will take over."""
+        """Begin to hand over a group that this node leads. Returns whether a hand-over is under way."""
         leader = raft.leader
         if leader is None:
             return False

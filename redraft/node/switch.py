@@ -6,9 +6,10 @@ one shard are handed over together; the replies wait in the session's own order,
 
 * The keys of one command lie in one shard, or each shard does its share (`spread`). What cannot be divided is refused
   (CROSSSLOT, as Redis Cluster says), and so is all of it with `redirect moved`, where clients go by slots.
-* So do those of a transaction. Where they lie is known at its EXEC, so what stands before that is done first.
+* The keys of a transaction lie in one shard. Where they lie is known at its EXEC, so what stands before that is done
+  first.
 * So do all keys that a session watches at a time, and those of the transaction that relies on them.
-* A guest's commands are of the side that it is a guest of: its own node has looked at their keys.
+* A guest's commands go to the guest's side: its own node has looked at their keys.
 
 What this leaves out: who leads a shard, and whether this node may serve it (`resolver`).
 
@@ -75,8 +76,8 @@ MOST_AT_ONCE = 1000
 HOLD_MS = 5000
 """How long a client waits for slots that are on their way to another shard."""
 LEADERS_MS = 500
-"""How long one that asks who leads waits for shards without a leader. ioredis gives up after a second in all, and as
-long as no library is answered, nobody can connect anew, whatever the other shards have."""
+"""How long CLUSTER SLOTS and CLUSTER SHARDS wait for shards without a leader. ioredis gives up after a second, and
+without an answer a library cannot connect at all, not even for the shards that have leaders."""
 SEVERAL = -1
 """The place of what lies in several shards."""
 BY_STATE = frozenset({EXECUTES_QUEUE, UNWATCHES, WATCHES})
@@ -369,8 +370,8 @@ class Switch:
         return {places[key_slot(argv[position])] for position in positions}
 
     def check_keys(self, place: int, command: Command, argv: list[bytes]) -> None:
-        """Refuse what a script of one shard calls with another one's keys, or for all shards: it was tried, and is
-        logged, in its own. Of slots that are shut, the script may stand before their seal or behind it."""
+        """Refuse a script's call that names another shard's keys or concerns all shards, since a script is tried and
+        logged in its own shard only. For shut slots the shard's log decides: the script may come before their seal."""
         if is_for_all(command) and PICKS not in command.traits:
             raise CommandError(NOT_AT_ONCE.format(name=command.name))
         node, places = self._node, self.places(command, argv)

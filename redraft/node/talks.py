@@ -125,7 +125,7 @@ class Talk:
     """Goes through steps, as answers come."""
 
     def __init__(self, node: Host, steps: Steps, term: Term) -> None:
-        """`term`: that in which this node leads the shard for whose sake it talks."""
+        """`term` is the term in which this node leads the shard that the talk is for."""
         self._node, self._steps, self.term = node, steps, term
         self._free: dict[GroupId, list[Line]] = {}
         """Lines on which nothing waits for an answer."""
@@ -158,7 +158,7 @@ class Talk:
             self.close()
 
     def _maybe_answer(self) -> bytes | None:
-        """What the steps hear now; None while they have to wait. Raises FailedError."""
+        """The value to send to the steps now; None while they have to wait. Raises FailedError."""
         asked = self._asked
         while asked and (answer := asked[0][1].maybe_answer()) is not None:
             said, line = asked.popleft()
@@ -191,12 +191,12 @@ class Talk:
 
 
 def leads(side: Side, term: Term) -> bool:
-    """Whether this node leads a shard, and has since it began to in a term. It need not have a lease: what it has put
+    """Whether this node leads a shard in `term`. It need not have a lease: what it has put
     into the log may still be committed, so nothing is over before that is answered."""
     return side.shard.raft.leader is not None and side.shard.raft.term == term
 
 
 def expect(answer: bytes, wanted: object = None) -> None:
-    """Raises FailedError where an answer is not the one that is wanted, which is OK."""
+    """Raise FailedError unless the answer is `wanted`, by default OK."""
     if answer != (ENCODED_OK if wanted is None else encode(wanted, 2)):
         raise FailedError(answer)

@@ -2,7 +2,7 @@
 
 A heap of (deadline, sequence, timer). A timer that is called off is only marked, since it may stand anywhere in the
 heap; it is dropped when its time comes, or when another one is called off and more than half of the heap is marked (as
-asyncio does it). What was called off holds nothing but itself.
+asyncio does it). A cancelled timer drops its callback at once.
 """
 
 from __future__ import annotations

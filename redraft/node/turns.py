@@ -9,9 +9,10 @@ A turn is measured between commands, since a command is executed as a whole. A w
 that holds it. So it is charged with what its command has taken on average: a client that pipelines writes of a
 millisecond has five of them in an entry, not a thousand. The average says nothing of a write that walks through its
 values (SORT, SUNIONSTORE): that is charged by their sizes, and one of large values waits until its client's earlier
-writes are done. Nor does it of reads that Redis does not call fast: the first of a run is timed by itself.
+writes are done. The average is no guide for reads without the flag `fast` either: the first of a run is timed by
+itself.
 
-Nor does it of scripts, whose time depends on their arguments. So they are timed when they are tried (`shard.trial`),
+The time of scripts depends on their arguments. So they are timed when they are tried (`shard.trial`),
 and what is left when they have taken a turn goes back to the backlog (`take_back`). That is possible as long as nothing
 that the client has sent behind them is logged, answered or of another batch.
 
@@ -42,7 +43,7 @@ log = logging.getLogger("redraft.node")
 TURN_NS = 5_000_000
 """How much of a tick one client has."""
 ROUND_NS = 20_000_000
-"""How much of a tick the clients have together that rested after their last turn."""
+"""How much of a tick all resting clients have together."""
 LOOK_NS = 500_000
 """How long reads go on between two looks at the turn."""
 MOST_READS_A_LOOK = 64
@@ -54,7 +55,7 @@ PIECE_BYTES = 64 * 1024
 SLOW_PIECE_BYTES = 4 * 1024
 """How much the strict parser takes in one go: inline commands, and input before AUTH."""
 UNAUTHENTICATED_BYTES = 1024 * 1024
-"""How much input of a client is held that has not authenticated."""
+"""The most input that is held for a client that has not authenticated."""
 ARRAY = ord("*")
 SMALL_CHUNK_BYTES = 16 * 1024
 """A chunk of commands up to this size is parsed at once: what an ordinary read from a socket brings."""

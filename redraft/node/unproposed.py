@@ -42,8 +42,8 @@ class _Piece(NamedTuple):
 
 
 def begin_again(node: Host, batches: Sequence[Batch]) -> None:
-    """Take the commands out of some batches that can be looked at once more, and have that done. The rest is to be
-    refused."""
+    """Take out of some batches the commands that can be routed again, and have them routed. The caller refuses the
+    rest."""
     segments = {segment for batch in batches for segment in batch.owners}
     pieces: dict[Session, list[_Piece]] = {
         segment.session: []

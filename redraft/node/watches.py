@@ -1,7 +1,7 @@
 """WATCH: which sessions watch which keys, and what makes their EXEC fail.
 
 Theory. EXEC must fail if a watched key was changed between WATCH and EXEC's own place in the log. What was applied
-before EXEC is proposed is known exactly: the keyspace calls `changed` just before each change. What was proposed
+before EXEC is proposed is known exactly: the keyspace calls `on_write` just before each change. What was proposed
 earlier and is not applied yet is not known, so a write *aimed* at a watched key makes its watchers suspicious of that
 batch, and EXEC is refused while the batch is unapplied. Refusing without need is allowed (the client tries again); it
 happens only to truly concurrent writes. No versions are stored, and a node without watchers pays nothing.
@@ -11,8 +11,8 @@ and neither do FLUSHDB and SWAPDB where there was no key; that there *is* one at
 with another database and is over by then has changed nothing.
 A key that is over only when the entry gets its time is over for EXEC, too (`until_ms`).
 
-What a script will write is known when it was tried, and exactly (`tried`). An EXEC that comes before that, and stands
-behind the script in one batch, is decided in the trial (`shard.batch.Transaction.watched`).
+What a script will write is known when it was tried, and exactly (`on_tried`). An EXEC that comes before that, and
+stands behind the script in one batch, is decided in the trial (`shard.batch.Transaction.watched`).
 
 Invariants: `watchers` and each session's `watched` mirror each other; the keyspace calls back exactly while anyone
 watches.
@@ -227,9 +227,9 @@ class Watches:
 def _aims(command: Command, argv: list[bytes], database: int) -> list[Place] | None:
     """The keys that a write may change; None if these are all.
 
-    The log's own words that name no keys change none that somebody watches: REAP removes what is over, and whether a
-    watched key is over, `Watches.spoiled` asks the clock; the others are of waits, scripts and slots that are another
-    shard's. There is nearly always a REAP under way where many keys expire.
+    Internal commands that name no keys change none that somebody watches: REAP removes what is over, and whether a
+    watched key is over, `Watches.spoiled` asks the clock; the others concern waits, scripts, and slots of other shards.
+    There is nearly always a REAP under way where many keys expire.
     """
     try:
         positions = command.key_positions(argv)

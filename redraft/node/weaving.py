@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from redraft.shard.shard import Shard
 
 _SEVERAL = Batch()
-"""What replies wait for that come from more than one batch."""
+"""Stands for the batch of a segment whose replies come from several batches."""
 
 
 class Side(Protocol):
@@ -93,7 +93,7 @@ class Woven(Segment):
 
 
 def weave(places: list[int], replies: dict[int, list[bytes]]) -> list[bytes]:
-    """Replies of several shards in the order of the commands, the place of whose shard is given for each."""
+    """Merge several shards' replies into the order of the commands; `places` has each command's shard."""
     left: dict[int, Iterator[bytes]] = {place: iter(each) for place, each in replies.items()}
     return [next(left[place]) for place in places]
 

@@ -60,9 +60,8 @@ def _host_and_port(node: Side, member: NodeId) -> tuple[bytes, int]:
 
 
 def _members(side: Side) -> list[NodeId]:
-    """A shard's leader, and behind it those of its nodes that lead nothing, as far as their addresses are known. While
-    none is reached that leads it, all of its nodes, those that are reached first: clients for Redis Cluster take a
-    shard without any for an error."""
+    """A shard's leader, then those of its nodes that lead nothing, as far as their addresses are known. While no leader
+    is reached, all of its nodes, the reachable ones first: cluster clients take a shard without nodes for an error."""
     leader = side.redirect.reached_leader()
     masters = {each.shard.raft.leader_id for each in side.sides} - {leader} if leader != NO_NODE else set()
     members = {*side.members.of_shard(side.shard), leader} - masters - {NO_NODE}

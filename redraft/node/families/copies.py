@@ -26,7 +26,7 @@ _OPTIONS = (b"capa", b"rdb-only", b"rdb-filter-only", b"listening-port", b"ip-ad
 REPLICA, NO_KEYS, NO_FUNCTIONS = "replica", "no-keys", "no-functions"
 """Flags of a session: what it is, and what it wants to be left out of its copy."""
 NO_REPLICAS = "NOMASTERLINK a copy can be had here, but no changes follow it: see redraft export and redraft changes"
-"""A Redis that is answered this asks again each second. After any other error it would at once, hundreds of times."""
+"""A Redis that gets this error retries each second. After any other it would retry at once, hundreds of times."""
 
 
 @command(
@@ -98,7 +98,7 @@ def export(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def _begin(node: Side, session: Session, side: Side, looks: int) -> None:
-    """Begin once this node is sure that it leads a shard: one that has rested asks the others first."""
+    """Begin the copy once this node serves the shard; a shard that has rested must renew its lease first."""
     if session.closed:
         return
     if not side.serves and side.shard.raft.leader is not None and looks:

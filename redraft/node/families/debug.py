@@ -77,7 +77,7 @@ def sleep(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def sleep_first(node: Side, session: Session, then: Callable[[], None]) -> bool:
-    """Sleep for as long as the session's transaction will, and go on with it `then`; False where it does not sleep.
+    """Sleep for as long as the transaction's DEBUG SLEEPs add up to, then call `then`. Returns False if it has none.
     (Nobody else is served meanwhile, so nobody sees when the rest of it is done.)"""
     took_ns = 0
     for queued, argv in session.multi or ():

@@ -1,7 +1,7 @@
 """INFO: the node in figures, in Redis's sections and three of its own: `raft`, `shards`, `storage` (Redis: server.c).
 
 A section is a function that gives its lines, in Redis's order, with fields of redraft's own behind them. What Redis has
-and redraft has not (forks, replication buffers) is told as what there is of it: 0.
+and redraft has not (forks, replication buffers) is reported as 0.
 """
 
 from __future__ import annotations

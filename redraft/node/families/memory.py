@@ -15,7 +15,7 @@ from redraft.node.session_context import SessionContext
 from redraft.resp.reply import OK, Map, Verbatim
 
 LITTLE_BYTES = 5 * 1024 * 1024
-"""With less than this in it a server has no problem that is worth a word (as in Redis)."""
+"""MEMORY DOCTOR reports a node with less resident memory than this as nearly empty, as Redis does."""
 HIGH_SHARE = 1.5
 HIGH_CLIENT_BYTES = 200 * 1024
 

@@ -3,8 +3,8 @@
 It is tried as a script is (`shard.trial`): so the leader sees all that was done before, the same name among it, and
 what the write does is logged together with its receipt.
 
-What was refused, or failed without having written, has not been done. It leaves no receipt: whoever is answered
-NOSCRIPT sends the script, and its name still holds.
+A write that was refused, or failed before it changed anything, leaves no receipt: a client that is answered NOSCRIPT
+can send the script under the same name.
 """
 
 from __future__ import annotations

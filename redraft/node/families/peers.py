@@ -1,4 +1,4 @@
-"""REDRAFT PEER and PROOF: how another node opens a link (see node/links.py)."""
+"""REDRAFT PEER and PROOF: how another node opens a link (see node/peer_greeting.py)."""
 
 from __future__ import annotations
 
