@@ -85,7 +85,7 @@ class Taker(NamedTuple):
     token: int
 
 
-class Asked(NamedTuple):
+class BlockedCall(NamedTuple):
     """A command that blocks its session."""
 
     command: Command | None
@@ -105,7 +105,7 @@ class Blocking:
     def __init__(self, node: Host) -> None:
         self._node = node
         self._sessions: dict[int, Session] = {}
-        self._asked: dict[int, Asked] = {}
+        self._calls: dict[int, BlockedCall] = {}
         """The command of each wait, as the client sent it: SLOWLOG shows it when the wait is over."""
         self._keeps_places = False
         """Whether every node has understood since the beginning of this term that a wait may keep its place (feature
@@ -118,8 +118,8 @@ class Blocking:
         self._elsewhere: dict[int, Any] = {}
         """Waits at another node that leads, by their tokens: the reply that the log has brought before that node's
         answer."""
-        self._waiter = _declared(node, b"redraft|waiter")
-        self._unblock = _declared(node, b"redraft|unblock")
+        self._waiter_command = _declared(node, b"redraft|waiter")
+        self._unblock_command = _declared(node, b"redraft|unblock")
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -131,7 +131,7 @@ class Blocking:
         began_ms, session.wait_began_ms = session.wait_began_ms, 0
         session.wait_token = 0
         self._sessions[token] = session
-        self._asked[token] = Asked(command, argv, node.clock.monotonic_ns(), began_ms)
+        self._calls[token] = BlockedCall(command, argv, node.clock.monotonic_ns(), began_ms)
         node.desk.block(
             session,
             Blocked(
@@ -146,7 +146,7 @@ class Blocking:
             named = [b"REDRAFT", b"WAITER", b"%d" % token]
             if began_ms and self._keeps_places:
                 named.append(b"%d" % began_ms)
-            batch = node.shard.add_blocking(taker, (self._waiter, named), command, argv, session.database)
+            batch = node.shard.add_blocking(taker, (self._waiter_command, named), command, argv, session.database)
             if node.watches.watchers:
                 node.watches.on_batched(command, argv, session.database, batch)
         else:
@@ -161,7 +161,7 @@ class Blocking:
         elif isinstance(reply, CommandError) and reply.text == NOT_PROPOSED:
             self._begin_again(token)
         elif not isinstance(reply, Waiter):
-            self._asked.pop(token, None)  # it has not waited, and SLOWLOG has it by now
+            self._calls.pop(token, None)  # it has not waited, and SLOWLOG has it by now
             self._finish(token, reply)
         elif token in self._sessions and token not in self._following and reply.timeout_ms:
             deadline_ns = self._node.clock.monotonic_ns() + reply.timeout_ms * 1_000_000
@@ -188,7 +188,7 @@ class Blocking:
         self._keeps_places = self._node.table.level >= OLD_PLACES
         if not shard.raft.is_alone or shard.keyspace.waiters.replicated():
             argv = [b"REDRAFT", b"UNBLOCK", b"ALL", b"%d" % shard.raft.term]
-            shard.add_write(None, self._unblock, argv, 0)
+            shard.add_write(None, self._unblock_command, argv, 0)
 
     def on_leadership_lost(self) -> None:
         """This node has lost leadership, and can no longer serve blocked clients."""
@@ -209,11 +209,11 @@ class Blocking:
 
     def _lose(self, token: int) -> None:
         """This node no longer leads, so it cannot end a wait that it has begun: follow the log."""
-        asked = self._asked.get(token)
+        call = self._calls.get(token)
         session = self._forget(token)
         if session is not None:
-            assert asked is not None
-            self.follow_log(session, token, self._term, asked)
+            assert call is not None
+            self.follow_log(session, token, self._term, call)
 
     def follows(self, token: int) -> bool:
         """Whether a wait follows the log here."""
@@ -222,19 +222,19 @@ class Blocking:
     def _begin_again(self, token: int, waiter: Waiter | None = None) -> None:
         """A wait has ended without a reply: route its command again, to whichever node leads now. `waiter`:
         what the wait was, if it had begun."""
-        asked = self._asked.get(token)
+        call = self._calls.get(token)
         session = self._forget(token)
         if session is None or ((waiter is None or not waiter.local) and self._node.guests.refuse(session)):
             return
-        if asked is not None and asked.ends is not NO_REPLY:
-            self._node.desk.unblock(session, asked.ends)
+        if call is not None and call.ends is not NO_REPLY:
+            self._node.desk.unblock(session, call.ends)
             return
-        if asked is None or session.is_guest:  # a guest's own node cannot repeat the command as it stands now
+        if call is None or session.is_guest:  # a guest's own node cannot repeat the command as it stands now
             self._node.desk.unblock(session, CommandError(errors.UNBLOCKED_BY_CHANGE))
             return
-        passed_ms = (self._node.clock.monotonic_ns() - asked.since_ns) // 1_000_000
-        session.wait_began_ms = asked.began_ms if waiter is None else waiter.began_ms
-        session.backlog.appendleft(asked_again(asked.argv if waiter is None else waiter.argv, passed_ms))
+        passed_ms = (self._node.clock.monotonic_ns() - call.since_ns) // 1_000_000
+        session.wait_began_ms = call.began_ms if waiter is None else waiter.began_ms
+        session.backlog.appendleft(asked_again(call.argv if waiter is None else waiter.argv, passed_ms))
         self._node.desk.unblock(session, NO_REPLY)
 
     def expect_elsewhere(self, token: int) -> None:
@@ -245,12 +245,12 @@ class Blocking:
         """The leader has answered, or never will. Returns the reply that the log has brought already, or NO_REPLY."""
         return self._elsewhere.pop(token, NO_REPLY)
 
-    def follow_log(self, session: Session, token: int, term: Term, asked: Asked, ended: Any = NO_REPLY) -> None:
+    def follow_log(self, session: Session, token: int, term: Term, call: BlockedCall, ended: Any = NO_REPLY) -> None:
         """A session's blocking command was given to a leader in a term, and that leader is lost: follow the log.
         `ended` is the reply that the log has brought already, if any."""
         node = self._node
         self._sessions[token] = session
-        self._asked[token] = asked
+        self._calls[token] = call
         if ended is not NO_REPLY:
             self.on_served([(token, ended)])
             return
@@ -271,7 +271,7 @@ class Blocking:
 
     def _end_later(self, token: int, reply: Any) -> None:
         """A wait that follows the log ends with this reply, if the log does not bring another."""
-        self._asked[token] = self._asked[token]._replace(ends=reply)
+        self._calls[token] = self._calls[token]._replace(ends=reply)
 
     def _end_following(self, before: Term) -> None:
         """A new leader has ended all waits that began before its term."""
@@ -289,17 +289,17 @@ class Blocking:
                 self._elsewhere[token] = CommandError(UNKNOWN_OUTCOME)
 
     def _finish(self, token: int, reply: Any) -> None:
-        asked = self._asked.get(token)
+        call = self._calls.get(token)
         session = self._forget(token)
         if session is not None:
             if (
-                asked is not None
-                and asked.command is not None
+                call is not None
+                and call.command is not None
                 and reply is not NIL_ARRAY
                 and not self._node.observer.slow_ns
             ):
                 self._node.observer.on_slow(
-                    session, asked.command, asked.argv, 0
+                    session, call.command, call.argv, 0
                 )  # waiting does not count as execution time
             self._node.desk.unblock(session, reply)
 
@@ -308,7 +308,7 @@ class Blocking:
         if timer is not None:
             timer.cancel()
         self._following.pop(token, None)
-        self._asked.pop(token, None)
+        self._calls.pop(token, None)
         return self._sessions.pop(token, None)
 
     def _end(self, token: int, reason: bytes) -> None:
@@ -320,9 +320,9 @@ class Blocking:
             keyspace.remove_waiter(token)
             self._finish(token, reply)
             return
-        if token in self._asked:
+        if token in self._calls:
             self._end_later(token, reply)  # in case this node loses leadership before the UNBLOCK is logged
-        self._node.shard.add_write(None, self._unblock, [b"REDRAFT", b"UNBLOCK", b"%d" % token, reason], 0)
+        self._node.shard.add_write(None, self._unblock_command, [b"REDRAFT", b"UNBLOCK", b"%d" % token, reason], 0)
         self._node.stir()
 
     def end_and_tell(self, session: Session, asker: Session, *, by_error: bool) -> bool:
@@ -336,7 +336,7 @@ class Blocking:
         if token == 0 or not is_told or token in self._following or (waiter is not None and waiter.local):
             return False
         argv = [b"REDRAFT", b"UNBLOCK", b"%d" % token, b"ERROR" if by_error else b"TIMEOUT"]
-        shard.add_write(asker.taker_of(shard.batch), self._unblock, argv, 0)
+        shard.add_write(asker.taker_of(shard.batch), self._unblock_command, argv, 0)
         self._node.stir()
         return True
 
@@ -358,7 +358,7 @@ class Blocking:
         """Assert the invariants."""
         assert self._following.keys() <= self._sessions.keys()
         assert self._timers.keys() <= self._sessions.keys()
-        assert self._asked.keys() <= self._sessions.keys()
+        assert self._calls.keys() <= self._sessions.keys()
         for session in self._sessions.values():
             assert session.blocked is not None
 

@@ -132,7 +132,7 @@ class Call:
         self._peer = peer
         self._purpose = purpose
         self._nonce = nonce
-        self._told: bytes | None = encode_introduction(caller.introduction)
+        self._introduction: bytes | None = encode_introduction(caller.introduction)
         self._proven = False
 
     def greeting(self) -> list[bytes]:
@@ -140,7 +140,7 @@ class Call:
         caller = self._caller
         numbers = (b"%d" % caller.id, b"%d" % self._peer)
         words = [b"REDRAFT", b"PEER", VERSION, caller.cluster.id.encode(), *numbers, self._nonce.hex().encode()]
-        return words if self._told is None else [*words, self._told]
+        return words if self._introduction is None else [*words, self._introduction]
 
     def on_refused(self, text: str) -> list[bytes]:
         """The other node has answered with an error. Returns the command to send instead. Raises GreetingError,
@@ -148,8 +148,8 @@ class Call:
         if OUTCAST in text and self._proven:
             kind = RemovedError if text.endswith(REMOVED) else OutcastError
             raise kind(f"node {self._peer} says: {text.partition(OUTCAST)[2]}")
-        if NOT_SO_LONG in text and self._caller.meets_older and self._told is not None and not self._proven:
-            self._told = None
+        if NOT_SO_LONG in text and self._caller.meets_older and self._introduction is not None and not self._proven:
+            self._introduction = None
             return self.greeting()
         raise GreetingError(f"it says: {text}")
 
@@ -161,14 +161,14 @@ class Call:
         """The greeting was answered: check the other node's proof, and return the second command. Raises
         GreetingError."""
         caller = self._caller
-        parts = 3 if self._told is None else 4
+        parts = 3 if self._introduction is None else 4
         if not isinstance(reply, list) or len(reply) != parts or not all(isinstance(word, bytes) for word in reply):
             raise GreetingError("it answers something else than a node does")
         try:
             nonces = self._nonce + bytes.fromhex(reply[0].decode("latin-1"))
         except ValueError as error:
             raise GreetingError("it answers something else than a node does") from error
-        hello = Hello(caller.id, self._peer, nonces, self._told)
+        hello = Hello(caller.id, self._peer, nonces, self._introduction)
         incarnation, its_told = reply[1].decode("latin-1"), reply[3] if parts == 4 else None
         if not is_proof(caller.cluster, b"answers", incarnation, hello, its_told, reply[2]):
             raise GreetingError("it does not know the cluster's secret (without cluster-secret: the password)")
@@ -176,6 +176,6 @@ class Call:
             raise GreetingError(refusal)
         self._proven = True
         own = caller.incarnation
-        proved = proof(caller.cluster, b"dials", own, hello, self._told)
+        proved = proof(caller.cluster, b"dials", own, hello, self._introduction)
         address = caller.address.encode()
         return [b"REDRAFT", b"PROOF", own.encode(), proved, self._purpose, address]

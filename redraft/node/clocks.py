@@ -172,7 +172,7 @@ class Clocks:
         """How far the state's time is ahead of the majority's wall clocks."""
         self.is_wrong = False
         """Whether this node's wall clock has been off for a while by more than a second."""
-        self._as_it_seems_ns = 0
+        self._confirmed_ns = 0
         """When a measurement last agreed with `is_wrong`."""
         self._follows_until_ns = 0
         """Until when the state's time may still follow the clocks forward, since it was set."""
@@ -182,7 +182,7 @@ class Clocks:
         """The earliest time at which this node may try to hand over again."""
         self._again_ns = AGAIN_NS
         """The pause after the next attempt to hand over."""
-        self._state_told = False
+        self._state_is_off = False
 
     # The state's time.
 
@@ -310,8 +310,8 @@ class Clocks:
         self.offset_ms = 0 if span is None else span.beyond_ns(node.clock.now_ms() * MS) // MS
         seems_wrong = self.is_wrong if span is None else abs(self.offset_ms) > (RIGHT_MS if self.is_wrong else WRONG_MS)
         if seems_wrong == self.is_wrong:
-            self._as_it_seems_ns = now_ns
-        elif now_ns - self._as_it_seems_ns >= STAYS_NS:
+            self._confirmed_ns = now_ns
+        elif now_ns - self._confirmed_ns >= STAYS_NS:
             self.is_wrong = node.shard.raft.hesitates = seems_wrong
             if seems_wrong:
                 log.warning(
@@ -335,11 +335,11 @@ class Clocks:
             if span.is_narrow():
                 self._follows_until_ns = 0
         self.state_offset_ms = span.beyond_ns(self.now_ns(now_ns)) // MS
-        told, self._state_told = (
-            self._state_told,
-            abs(self.state_offset_ms) > (RIGHT_MS if self._state_told else WRONG_MS),
+        told, self._state_is_off = (
+            self._state_is_off,
+            abs(self.state_offset_ms) > (RIGHT_MS if self._state_is_off else WRONG_MS),
         )
-        if self._state_told and not told and self._node.shard.raft.leader is not None:
+        if self._state_is_off and not told and self._node.shard.raft.leader is not None:
             log.warning(
                 "the state's time is %d ms off what a majority's wall clocks say: it is drawn there, a second in a"
                 " thousand",

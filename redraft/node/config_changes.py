@@ -30,7 +30,7 @@ AGAIN_TICKS = 10
 Done = Callable[[CommandError | None], None]
 
 
-class _Asked(NamedTuple):
+class _Undecided(NamedTuple):
     proposal: Proposal
     deadline_ns: int
     done: Done
@@ -49,7 +49,7 @@ class ConfigChanges:
         self._random = random
         self._on_change = on_change
         peers.table_version = config.table.version
-        self._asked: dict[int, _Asked] = {}
+        self._undecided: dict[int, _Undecided] = {}
         self._ticks = 0
         self._leader = NO_NODE
 
@@ -57,12 +57,12 @@ class ConfigChanges:
         """Have a change made; `done` is called with None once it is made, or with the error."""
         proposal = Proposal(self._config.raft.id, self._random.getrandbits(63), change)
         deadline_ns = self._clock.monotonic_ns() + PATIENCE_MS * 1_000_000
-        self._asked[proposal.number] = _Asked(proposal, deadline_ns, done)
+        self._undecided[proposal.number] = _Undecided(proposal, deadline_ns, done)
         self._send(proposal)
 
     def pending(self) -> bool:
         """Whether a change is under way."""
-        return bool(self._asked)
+        return bool(self._undecided)
 
     def on_proposal(self, sender: NodeId, proposal: Proposal) -> None:
         """Another node proposes a change. A follower forwards it to the leader once; the proposer retries."""
@@ -90,26 +90,26 @@ class ConfigChanges:
 
     def _on_decided(self, decided: Decided) -> None:
         """A proposal was applied here."""
-        asked = self._asked.pop(decided.proposal.number, None)
-        if asked is not None:
-            asked.done(CommandError(f"ERR {decided.refusal}") if decided.refusal else None)
+        undecided = self._undecided.pop(decided.proposal.number, None)
+        if undecided is not None:
+            undecided.done(CommandError(f"ERR {decided.refusal}") if decided.refusal else None)
 
     def tick(self) -> None:
         """A Raft tick: ask again, and give up what took too long."""
         self._ticks += 1
         leader = self._config.raft.leader_id
-        if not self._asked or (self._ticks % AGAIN_TICKS and leader == self._leader):
+        if not self._undecided or (self._ticks % AGAIN_TICKS and leader == self._leader):
             return
         self._leader = leader
         now_ns = self._clock.monotonic_ns()
-        for number, asked in list(self._asked.items()):
-            if now_ns >= asked.deadline_ns:
-                del self._asked[number]
-                asked.done(
+        for number, undecided in list(self._undecided.items()):
+            if now_ns >= undecided.deadline_ns:
+                del self._undecided[number]
+                undecided.done(
                     CommandError("UNKNOWN the config group did not answer in time: the change may or may not be made")
                 )
             else:
-                self._send(asked.proposal)
+                self._send(undecided.proposal)
 
     def _send(self, proposal: Proposal) -> None:
         leader: NodeId = self._config.raft.leader_id

@@ -94,7 +94,7 @@ class _Contender(NamedTuple):
     address: str
 
 
-class _Said(NamedTuple):
+class _Report(NamedTuple):
     """What a node has said about which others it hears."""
 
     run_ids: dict[NodeId, str]
@@ -112,7 +112,7 @@ class Door:
         self.now = 0
         """The number of the present Raft tick."""
         self._contenders: dict[_Contender, None] = {}
-        self._said: dict[NodeId, _Said] = {}
+        self._reports: dict[NodeId, _Report] = {}
         """What each node with a link to here has said, by its id."""
         self._first_beat = int(node.run_id[:10], 16) + 1
         """The beat of tick 0. It is random, so that an echo of an earlier process's beat is recognised."""
@@ -182,10 +182,10 @@ class Door:
         """Whether the other end of a link may be there: it has shown it, or has had no time to."""
         return self.now - link.silent_from < self._ticks(SILENCE_MS)
 
-    def _elsewhere(self, peer: NodeId, run_id: str) -> dict[NodeId, _Said]:
+    def _elsewhere(self, peer: NodeId, run_id: str) -> dict[NodeId, _Report]:
         """Which nodes that are heard here say that they hear another process of that node, and what they say."""
-        found: dict[NodeId, _Said] = {}
-        for each, said in self._said.items():
+        found: dict[NodeId, _Report] = {}
+        for each, said in self._reports.items():
             link = self._node.incoming.link_of(each)
             if run_id and said.run_ids.get(peer, run_id) != run_id and link is not None and self._is_there(link):
                 found[each] = said
@@ -195,7 +195,7 @@ class Door:
         """The rank of a process among those of one node: how many nodes hear it, and, where that is equal, its name."""
         link = self._node.incoming.link_of(peer)
         here = link is not None and link.run_id == run_id
-        count = here + sum(said.run_ids.get(peer) == run_id for said in self._said.values())
+        count = here + sum(said.run_ids.get(peer) == run_id for said in self._reports.values())
         return count, [-code for code in run_id.encode()]
 
     def _is_outranked(self, peer: NodeId, run_id: str, others: Iterable[str]) -> bool:
@@ -304,18 +304,18 @@ class Door:
         if frame.run_ids is not None:
             # A node's report about itself proves nothing.
             run_ids = {peer: run_id for peer, run_id in frame.run_ids.items() if peer != sender}
-            self._said[sender] = _Said(run_ids, link.alive_at)
+            self._reports[sender] = _Report(run_ids, link.alive_at)
         if self._contenders:
             self.step()
 
     def on_lost(self, peer: NodeId) -> None:
         """The link of a node has ended; what it said of others counts no more, and it is not heard here."""
-        self._said.pop(peer, None)
+        self._reports.pop(peer, None)
         self._silent.discard(peer)
         self._beat()
         self.step()
 
-    def _proven(self, peer: NodeId, run_id: str, since: int) -> list[_Said]:
+    def _proven(self, peer: NodeId, run_id: str, since: int) -> list[_Report]:
         """The reports of nodes that heard another process of a node after a tick in which this one was running too."""
         return [said for said in self._elsewhere(peer, run_id).values() if said.at - since >= self._ticks(ELSEWHERE_MS)]
 

@@ -35,7 +35,7 @@ from redraft.commands.command import Command
 from redraft.commands.traits import MAY_WAIT, URGENT
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Term
-from redraft.node.blocking import FOLLOW_MS, TOKEN_BITS, Asked
+from redraft.node.blocking import FOLLOW_MS, TOKEN_BITS, BlockedCall
 from redraft.node.forwarded import NOBODY, ForwardedRequest, Share
 from redraft.node.frames import FrameError
 from redraft.node.hanging_up import NO_LEADER
@@ -527,8 +527,8 @@ class Forwarding:
         for request in lost:
             if request.token and self._node.shard.is_held:
                 asked_ns = request.deadline_ns - HOLD_MS * 1_000_000
-                asked = Asked(None, request.commands[0], asked_ns, request.began_ms, request.ends)
-                self._node.blocking.follow_log(request.session, request.token, request.term, asked, self._end(request))
+                call = BlockedCall(None, request.commands[0], asked_ns, request.began_ms, request.ends)
+                self._node.blocking.follow_log(request.session, request.token, request.term, call, self._end(request))
             elif request.writes or request.token:
                 self._fail(request, UNKNOWN_OUTCOME)
             elif request.may_wait:

@@ -102,9 +102,9 @@ class Leadership:
         """When the time by which reads hide keys must be set again."""
         self.standing: Permission | None = None
         """The permission of a node that is alone: it always has one, since nobody else can lead."""
-        self._led = (NO_NODE, Term(0))
+        self._leader_and_term = (NO_NODE, Term(0))
         """The leader and the term when this was last looked at."""
-        self._telling = Timer(lambda: None)
+        self._commit_timer = Timer(lambda: None)
         self.on_lost: list[Callable[[], None]] = []
         """Called in order when this node no longer leads, before anything else is executed."""
         self.on_lost_by: list[Callable[[NodeId], None]] = []
@@ -127,8 +127,8 @@ class Leadership:
             return
         raft = node.shard.raft
         led = (raft.leader_id, raft.term)
-        if led != self._led:
-            before, self._led = self._led, led
+        if led != self._leader_and_term:
+            before, self._leader_and_term = self._leader_and_term, led
             self._on_leader_changed(*before)
         leader, alone = raft.leader, raft.is_alone
         serves = leader is not None and not self.hands_over() and node.shard.applied.index >= leader.first_index
@@ -158,15 +158,15 @@ class Leadership:
 
     def is_lost(self) -> bool:
         """Whether this node has lost leadership and `on_lost` has not been called yet."""
-        return self._led[0] == self._node.id and self._node.shard.raft.leader is None
+        return self._leader_and_term[0] == self._node.id and self._node.shard.raft.leader is None
 
     def hold_commit(self) -> None:
         """More writes follow: send followers the commit index with the next entry, or after `HOLD_NS` at the latest."""
         node = self._node
         raft = node.shard.raft
         raft.hold_commit()
-        self._telling.cancel()
-        self._telling = node.desk.timers.at(node.clock.monotonic_ns() + HOLD_NS, self._tell_commit)
+        self._commit_timer.cancel()
+        self._commit_timer = node.desk.timers.at(node.clock.monotonic_ns() + HOLD_NS, self._tell_commit)
 
     def _tell_commit(self) -> None:
         self._node.shard.raft.tell_commit()
@@ -238,7 +238,7 @@ class Leadership:
 
     def _on_leader_changed(self, before: NodeId, term: Term) -> None:
         node = self._node
-        leader_id, new_term = self._led
+        leader_id, new_term = self._leader_and_term
         if before != NO_NODE:
             self.changes.on_ended(
                 node.steady_ms, before, here=before == node.id, handed_over=self._gives_up,
@@ -273,7 +273,7 @@ class Leadership:
     def follow_thresholds(self) -> None:
         """If this node leads, log its thresholds: the sizes at which collections change their encoding."""
         node = self._node
-        if self._led[0] == node.id:
+        if self._leader_and_term[0] == node.id:
             command = node.table.find(b"redraft|thresholds")
             assert command is not None
             limits = structs.astuple(self._thresholds())

@@ -30,7 +30,7 @@ from redraft.raft.member import RaftNode
 from redraft.settings import Settings
 
 
-class Heard:
+class LifeSigns:
     """What this node knows about whether another one lives."""
 
     __slots__ = ("counted", "excused_ns", "frame_began_ns", "progress", "rounds")
@@ -57,8 +57,8 @@ class Liveness:
         self._clock = clock
         self._peers = peers
         self._rafts = dict(rafts)
-        self._heard: dict[NodeId, Heard] = {}
-        self._told: dict[GroupId, tuple[Term, NodeId]] = {}
+        self._signs: dict[NodeId, LifeSigns] = {}
+        self._beliefs: dict[GroupId, tuple[Term, NodeId]] = {}
         self._board = Board([0] * WORDS)
         settings.on_change("heartbeat-interval", self._follow_interval)
         self._follow_interval()
@@ -73,7 +73,7 @@ class Liveness:
     @board.setter
     def board(self, board: Board) -> None:
         self._board = board
-        self._told.clear()
+        self._beliefs.clear()
         self._follow_interval()
         self.on_progress()
 
@@ -93,8 +93,8 @@ class Liveness:
             if raft.rests:
                 continue  # nothing has changed
             belief = raft.term, raft.leader_id
-            if self._told.get(group) != belief:
-                self._told[group] = belief
+            if self._beliefs.get(group) != belief:
+                self._beliefs[group] = belief
                 self._board.believes(group, *belief)
 
     def expect_progress(self, by_ns: int) -> None:
@@ -104,11 +104,11 @@ class Liveness:
 
     # The pulses of other nodes.
 
-    def _of(self, peer: NodeId) -> Heard:
-        heard = self._heard.get(peer)
-        if heard is None:
-            heard = self._heard[peer] = Heard()
-        return heard
+    def _of(self, peer: NodeId) -> LifeSigns:
+        signs = self._signs.get(peer)
+        if signs is None:
+            signs = self._signs[peer] = LifeSigns()
+        return signs
 
     def on_frame(self, peer: NodeId) -> None:
         """A frame has come from a node: what it says arrives."""
@@ -136,7 +136,7 @@ class Liveness:
 
     def tick(self) -> None:
         """A Raft tick: count which nodes have shown progress. Pulses that were read at once count as one."""
-        for known in self._heard.values():
+        for known in self._signs.values():
             if known.progress != known.counted:
                 known.counted = known.progress
                 known.rounds += 1
@@ -160,7 +160,7 @@ class Liveness:
 
     def excuses(self, peer: NodeId) -> bool:
         """Whether a node is silent and excused."""
-        known = self._heard.get(peer)
+        known = self._signs.get(peer)
         if peer == NO_NODE or known is None or not known.excused_ns:
             return False
         return self._clock.monotonic_ns() - known.excused_ns < self._settings.election_timeout * 1_000_000

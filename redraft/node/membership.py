@@ -179,7 +179,7 @@ class Membership:
     def rebalance(self, session: Session) -> Reply:
         """Move replicas until all nodes hold equally many. After a timeout, the same command continues the work."""
         placing = self._node.placing
-        return self._wait(session, placing.spread, lambda: OK, "replicas are being moved")
+        return self._block_until(session, placing.spread, lambda: OK, "replicas are being moved")
 
     def _check_takes_no_place(self, successor: NodeId) -> None:
         """Refuse to remove a node that is still to take another's place. Raises CommandError."""
@@ -225,7 +225,7 @@ class Membership:
         except RaftError as error:
             raise CommandError(f"ERR {error}") from error
         shard = self._node.shard
-        return self._wait(session, lambda: shard.applied.index >= index, lambda: OK, "it is being promoted")
+        return self._block_until(session, lambda: shard.applied.index >= index, lambda: OK, "it is being promoted")
 
     def transfer(self, number: NodeId) -> Reply:
         """Begin to hand the shard's leadership over; the reply does not wait for the end. Raises CommandError."""
@@ -257,7 +257,7 @@ class Membership:
     ) -> Reply:
         """Have a change made and carried out; the session waits."""
         made: list[bool] = []
-        answer = self._wait(session, lambda: bool(made) and is_done(), reply, doing, hindrance)
+        answer = self._block_until(session, lambda: bool(made) and is_done(), reply, doing, hindrance)
 
         def on_decided(error: CommandError | None) -> None:
             if error is None:
@@ -270,7 +270,7 @@ class Membership:
         self._node.changes.ask(change, on_decided)
         return answer
 
-    def _wait(
+    def _block_until(
         self,
         session: Session,
         is_done: Callable[[], bool],

@@ -245,7 +245,7 @@ class Carrier:
         if answer == encode(OWNED, 2):
             yield from self._catch_up()
             return
-        self._hear_time(self._said_ms, answer)
+        self._on_time_answer(self._said_ms, answer)
         number = 0
         keyspace, progress = self._keyspace, self.progress
         keyspace.observe(self)
@@ -322,7 +322,7 @@ class Carrier:
 
         def hear(answer: bytes) -> None:
             self._last_key = last_key
-            self._hear_time(said_ms, answer)
+            self._on_time_answer(said_ms, answer)
 
         return self._said_with(b"BRING", number, part)._replace(hears=hear)
 
@@ -332,7 +332,7 @@ class Carrier:
         self.progress.size_bytes += sum(map(len, part))
         return self._to(word, b"%d" % self._attempt, b"%d" % number, b"%d" % self._later_ms(), *known, *part)
 
-    def _hear_time(self, said_ms: int, answer: bytes) -> None:
+    def _on_time_answer(self, said_ms: int, answer: bytes) -> None:
         """The destination has answered with its state's time, of some moment since it was asked. Raises FailedError."""
         if not answer.startswith(b":"):
             raise FailedError(answer)

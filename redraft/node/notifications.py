@@ -37,9 +37,9 @@ class Notifications:
         chosen = self._host.settings.notify_keyspace_events
         self._classes = chosen.replace("A", "g$lshztxed") if "K" in chosen or "E" in chosen else ""
         executor = self._host.shard.executor
-        executor.tell_events(self._hear if self._classes else None, misses="m" in self._classes)
+        executor.tell_events(self._on_events if self._classes else None, misses="m" in self._classes)
 
-    def _hear(self, events: list[Event]) -> None:
+    def _on_events(self, events: list[Event]) -> None:
         channels, classes = self._host.channels, self._classes
         for kind, name, database, key in events:
             if kind not in classes:

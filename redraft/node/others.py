@@ -89,7 +89,7 @@ class Past(Protocol):
 _Promises = dict[NodeId, dict[int, Remembered]]
 
 
-class _Told:
+class _SentStanding:
     """What another node was told last."""
 
     __slots__ = ("groups", "head", "ticks")
@@ -114,7 +114,7 @@ class Others:
         """The last standing that each node has told since this one started."""
         self.group_standings: dict[NodeId, dict[int, GroupStanding]] = {}
         """What each has told of its groups."""
-        self._told: dict[NodeId, _Told] = {}
+        self._last_sent: dict[NodeId, _SentStanding] = {}
         self._made_of: dict[GroupId, tuple[object, ...]] = {}
         """For each group, the inputs from which its standings were computed at the last tick."""
         self._unsaved = False
@@ -148,7 +148,7 @@ class Others:
         """A Raft tick has passed: tell each node what is new to it."""
         changed = [(self._of_group(group, raft, past), raft) for group, raft in changing]
         for peer in self._node.peers.linked_to():
-            told = self._told.get(peer)
+            told = self._last_sent.get(peer)
             head = self._head(peer, past)
             if told is None or told.head != head:
                 self.tell(peer, past)
@@ -199,7 +199,7 @@ class Others:
     def tell(self, peer: NodeId, past: Past) -> None:
         """Tell a node this one's standing in all groups."""
         head, groups = self._head(peer, past), self._of_groups(peer, all_groups(self._node), past)
-        self._told[peer] = _Told(head, groups)
+        self._last_sent[peer] = _SentStanding(head, groups)
         self._node.peers.send_standing(peer, structs.replace(head, groups=tuple(groups)))
 
     def _head(self, peer: NodeId, past: Past) -> Standing:

@@ -43,7 +43,7 @@ class Pace:
         self._settings = settings
         self._config = config
         self._shards = [*shards]
-        self._told: dict[NodeId, tuple[int, int, int, int]] = {}
+        self._logged_differences: dict[NodeId, tuple[int, int, int, int]] = {}
         """The difference of settings that was logged last for each node: both promises and both drifts."""
         for option in ("election-timeout", "heartbeat-interval", "max-clock-drift", "max-uncommitted-bytes"):
             settings.on_change(option, self._follow)
@@ -76,9 +76,9 @@ class Pace:
         for peer, progress in leader.followers.items():
             difference = (progress.promise_ms, own_ms, progress.drift_ms, own_drift_ms)
             if progress.promise_ms == NOT_TOLD or (difference[0] == own_ms and difference[2] == own_drift_ms):
-                self._told.pop(peer, None)
-            elif self._told.get(peer) != difference:
-                self._told[peer] = difference
+                self._logged_differences.pop(peer, None)
+            elif self._logged_differences.get(peer) != difference:
+                self._logged_differences[peer] = difference
                 log.warning(
                     "node %d keeps to its leader for %d ms, this node for %d, by a clock drift of %d and %d ms: give"
                     " all nodes the same election-timeout, heartbeat-interval and max-clock-drift",

@@ -125,16 +125,16 @@ class Placing:
         """The tick in which all is looked at next."""
         self._version = 0
         """The last version of the config table that this node has seen."""
-        self._placed = 0
+        self._placed_version = 0
         """The table version against which all shards were last checked, if that left nothing to do."""
         self._gone: dict[NodeId, int] = {}
         """Nodes with a link to here that are no longer in the cluster, and how many looks have found that."""
-        self._announced = False
+        self._is_announcing = False
         """Whether an update of this node's record in the table is proposed and not decided yet."""
         self._letting_go: set[GroupId] = set()
         """Shards that this node was taken out of, while the config group is asked for the newest table, or told that
         nothing is left here."""
-        self._told: dict[NodeId, dict[GroupId, Term]] = {}
+        self._told_leads: dict[NodeId, dict[GroupId, Term]] = {}
         """What each node that has a link to here was told of the shards that this one leads: in which term."""
         self._tell_again_at = 0
         """The tick in which all nodes are told again which shards this one leads."""
@@ -151,7 +151,7 @@ class Placing:
 
     def on_link_opened(self, peer: NodeId) -> None:
         """A node may have been started anew, and know nothing."""
-        self._told.pop(peer, None)
+        self._told_leads.pop(peer, None)
 
     def tick(self) -> None:
         """A Raft tick: have the table say where this node is, and the groups' members be those of the table."""
@@ -192,7 +192,7 @@ class Placing:
         # (A shard that is on its way to a node which is gone by now must be sent elsewhere, however many move.)
         if place is not None and len(moving - {place.group}) < MOST_MOVED and not node.changes.pending():
             log.info("%s", change_in_words(place))
-            node.changes.ask(place, self._on_kept)
+            node.changes.ask(place, self._log_refusal)
         return place is None and not moving
 
     def _moving(self) -> set[GroupId]:
@@ -230,7 +230,7 @@ class Placing:
     def _announce(self) -> None:
         node = self._node
         record = node.config.table.nodes.get(node.id)
-        if record is None or self._announced:
+        if record is None or self._is_announcing:
             return
         # (A node alone that listens at no port has no address.)
         address = node.members.address(node.id)
@@ -238,11 +238,11 @@ class Placing:
         said = Announce(node.id, address, node.members.incarnation, node.config.knows, zone)
         known = (record.address, record.incarnation, record.level, record.zone)
         if known != (said.address, said.incarnation, said.level, said.zone):
-            self._announced = True
+            self._is_announcing = True
             node.changes.ask(said, self._on_announced)
 
     def _on_announced(self, error: CommandError | None) -> None:
-        self._announced = False
+        self._is_announcing = False
         if error is not None:
             self._node.often.warning(log, "", "the cluster does not take what this node says of itself: %s", error)
 
@@ -250,7 +250,7 @@ class Placing:
         node = self._node
         if not node.changes.pending():
             records = {each: NodeRecord(node.members.address(each)) for each in sorted(node.members.in_groups())}
-            node.changes.ask(Found(records, len(node.sides), node.members.first_copies), self._on_kept)
+            node.changes.ask(Found(records, len(node.sides), node.members.first_copies), self._log_refusal)
 
     def _strike_out(self) -> None:
         """The config group's leader takes those out of the table who have left all shards.
@@ -269,16 +269,16 @@ class Placing:
                 )
                 self.look_soon()
             elif raft.leader is not None and raft.leader.may_change():
-                self._node.changes.ask(Drop(leaving), self._on_kept)
+                self._node.changes.ask(Drop(leaving), self._log_refusal)
 
     def _rise(self) -> None:
         """The config group's leader raises the feature level to the highest that all nodes support."""
         table = self._node.config.table
         if table.common_level() > table.level and not self._node.changes.pending():
-            self._node.changes.ask(Rise(table.common_level()), self._on_kept)
+            self._node.changes.ask(Rise(table.common_level()), self._log_refusal)
 
     @staticmethod
-    def _on_kept(error: CommandError | None) -> None:
+    def _log_refusal(error: CommandError | None) -> None:
         if error is not None:
             log.debug("the config table stays as it is: %s", error)
 
@@ -291,7 +291,7 @@ class Placing:
             return
         if node.door.now >= self._tell_again_at:
             self._tell_again_at = node.door.now + TELL_AGAIN_TICKS
-            self._told.clear()
+            self._told_leads.clear()
         if self._leavers_of != table.version:
             self._leavers_of, self._leavers = table.version, {}
             for side in node.sides:
@@ -299,9 +299,9 @@ class Placing:
                     for peer in (*record.leaving, *record.left):
                         self._leavers.setdefault(peer, []).append(side)
         for peer in node.peers.linked_to():
-            again, told = self._leavers.get(peer, []), self._told.get(peer)
+            again, told = self._leavers.get(peer, []), self._told_leads.get(peer)
             sides = node.sides if told is None else [*node.awake, *again] if again else node.awake
-            told = self._told.setdefault(peer, {})
+            told = self._told_leads.setdefault(peer, {})
             for side in again:
                 told.pop(side.shard.group, None)
             for side in sides:
@@ -362,13 +362,13 @@ class Placing:
         """Where this node leads, take the next step towards what the table wants."""
         node = self._node
         table = node.config.table
-        sides = node.awake if self._placed == table.version else node.sides
-        self._placed = table.version
+        sides = node.awake if self._placed_version == table.version else node.sides
+        self._placed_version = table.version
         for side in sides:
             record = table.shards.get(side.shard.group)
             if record is not None and not self._is_in_line(side.shard.raft, record):
                 # The shard may rest before the next step is due, and it may be this node that leads it by then.
-                self._placed = 0
+                self._placed_version = 0
             if record is not None and self._knows_all_changes(side):
                 if table.copies:
                     self._place_shard(side, record)
@@ -408,7 +408,7 @@ class Placing:
             if is_told or leaving in {*applied.members(), *newest.members()}:
                 continue
             if side.serves:
-                node.changes.ask(Left(side.shard.group, leaving, record.placed), self._on_kept)
+                node.changes.ask(Left(side.shard.group, leaving, record.placed), self._log_refusal)
             else:
                 side.stir()  # a shard that rests does not know whether it serves
 

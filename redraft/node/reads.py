@@ -98,14 +98,14 @@ class Host(Protocol):
 class Round:
     """Reads that wait for one index."""
 
-    __slots__ = ("as_of", "asked", "index", "number", "reads", "ticks", "time_ms")
+    __slots__ = ("as_of", "index", "number", "reads", "sent_to", "ticks", "time_ms")
 
     def __init__(self, number: int, reads: list[Reading], as_of: int) -> None:
         self.number = number
         self.reads = reads
         self.as_of = as_of
         """The moment at which the index was asked for."""
-        self.asked = NOBODY
+        self.sent_to = NOBODY
         """The node that was asked, with the term and the shard's epoch of that time."""
         self.index: Index | None = None
         """The entry that must be applied first; None until the leader has answered."""
@@ -125,7 +125,7 @@ class Reads:
         self._open_question = 0
         """The number of the question that is not answered yet; 0 for none."""
         self._next_number = 1
-        self._asking: dict[int, tuple[NodeId, int]] = {}
+        self._remote_questions: dict[int, tuple[NodeId, int]] = {}
         """Which node has asked this one, which leads, and under what number, by the read index's context."""
         self._own_questions: dict[int, int] = {}
         """The moment at which this node, which leads, has asked a majority for its own sessions, by the context."""
@@ -169,7 +169,7 @@ class Reads:
             return
         found, raft, group = self._new_round(gathered), self._node.shard.raft, self._node.shard.group
         epoch = self._node.slot_map.epoch_of(group)
-        found.asked = (raft.leader_id, raft.term, epoch)
+        found.sent_to = (raft.leader_id, raft.term, epoch)
         self._open_question = found.number
         self._node.peers.ask_read_index(raft.leader_id, group, found.number, epoch)
 
@@ -187,7 +187,7 @@ class Reads:
             return
         if answer.refused:
             del self._rounds[answer.number]
-            self._pass_on(found.reads, found.asked)
+            self._pass_on(found.reads, found.sent_to)
             return
         found.index, found.time_ms = answer.index, answer.time_ms
         self.step()
@@ -307,9 +307,11 @@ class Reads:
     def on_lost(self, peer: NodeId) -> None:
         """A node has lost leadership, or its link is lost. It will not answer, and its own questions are dropped, since
         it may reuse their numbers after a restart."""
-        for found in [each for each in self._rounds.values() if each.asked[0] == peer and each.index is None]:
+        for found in [each for each in self._rounds.values() if each.sent_to[0] == peer and each.index is None]:
             self._drop(found)
-        self._asking = {context: asked for context, asked in self._asking.items() if asked[0] != peer}
+        self._remote_questions = {
+            context: asked for context, asked in self._remote_questions.items() if asked[0] != peer
+        }
 
     # A leader without a lease.
 
@@ -342,7 +344,7 @@ class Reads:
             self._answer(sender, number, node.shard.raft.commit_index)
         elif node.shard.raft.leader is not None:
             context = self._new_context()
-            self._asking[context] = (sender, number)
+            self._remote_questions[context] = (sender, number)
             node.shard.raft.read_index([context], node.monotonic_ms())
         else:
             node.peers.send_read_index(sender, ReadIndex(number, refused=True, group=node.shard.group))
@@ -352,8 +354,8 @@ class Reads:
         rest."""
         own = []
         for read in reads:
-            if read.context in self._asking:
-                self._answer(*self._asking.pop(read.context), read.index)
+            if read.context in self._remote_questions:
+                self._answer(*self._remote_questions.pop(read.context), read.index)
             else:
                 own.append(read)
         return own
@@ -367,10 +369,10 @@ class Reads:
 
     def on_leadership_lost(self) -> None:
         """This node no longer leads: read indexes that others have asked for will not come back."""
-        for sender, number in self._asking.values():
+        for sender, number in self._remote_questions.values():
             refusal = ReadIndex(number, refused=True, group=self._node.shard.group)
             self._node.peers.send_read_index(sender, refusal)
-        self._asking.clear()
+        self._remote_questions.clear()
         self._own_questions.clear()
 
     # How far behind this node is.

@@ -123,11 +123,11 @@ class Resting:
         self._node = node
         self.patience_ticks = IDLE_TICKS
         self._ticks = 0
-        self._since: dict[int, int] = {}
+        self._rest_began_at: dict[int, int] = {}
         """When each shard that rests began to, in ticks."""
-        self._due: dict[int, Timer] = {}
+        self._expiry_timers: dict[int, Timer] = {}
         """For each resting shard with expiring keys, the timer that wakes it."""
-        self._heard: dict[NodeId, int] = {}
+        self._last_frame_at: dict[NodeId, int] = {}
         """The tick in which something came last from each node."""
         self._silent: set[NodeId] = set()
 
@@ -195,7 +195,7 @@ class Resting:
             return 1  # for how long that goes on is counted in ticks (`liveness`)
         due = min(part.ticks_to_due() for part in (raft, node.config.raft, node.door))
         if len(node.sides) > 1:  # those that rest are to wake in time when a node is silent
-            heard = [heard for peer, heard in self._heard.items() if peer not in self._silent]
+            heard = [heard for peer, heard in self._last_frame_at.items() if peer not in self._silent]
             due = min(due, min(heard, default=self._ticks) + self._patience_ticks() + 1 - self._ticks)
         return max(1, due)
 
@@ -207,19 +207,19 @@ class Resting:
 
     def _begin(self, side: Side) -> None:
         side.rests = True
-        self._since[side.shard.group] = self._ticks
+        self._rest_began_at[side.shard.group] = self._ticks
         due_ms = [database.due[0][0] for database in side.shard.keyspace.parts() if database.due]
         if due_ms and side.shard.raft.leader is not None:
             left_ms = max(0, min(due_ms) - side.clocks.now_ms())
             deadline_ns = self._node.clock.monotonic_ns() + left_ms * 1_000_000
-            self._due[side.shard.group] = self._node.desk.timers.at(deadline_ns, side.stir)
+            self._expiry_timers[side.shard.group] = self._node.desk.timers.at(deadline_ns, side.stir)
 
     def wake(self, side: Side, silent_ticks: int = 0) -> None:
         """A side rests no more."""
         side.rests, side.idle_ticks = False, 0
-        if (timer := self._due.pop(side.shard.group, None)) is not None:
+        if (timer := self._expiry_timers.pop(side.shard.group, None)) is not None:
             timer.cancel()
-        ticks = self._ticks - self._since.pop(side.shard.group)
+        ticks = self._ticks - self._rest_began_at.pop(side.shard.group)
         side.shard.raft.wake(self._node.monotonic_ms(), ticks, silent_ticks)
         side.reads.on_risen(silent_ticks * self._node.settings.heartbeat_interval)
 
@@ -227,18 +227,18 @@ class Resting:
 
     def on_frame(self, peer: NodeId) -> None:
         """Something has come from a node."""
-        self._heard[peer] = self._ticks
+        self._last_frame_at[peer] = self._ticks
         self._silent.discard(peer)
 
     def on_link(self, peer: NodeId) -> None:
         """A link to a node, or from it, is new or gone: it may have been started anew."""
-        self._heard[peer] = self._ticks
+        self._last_frame_at[peer] = self._ticks
         self._wake_with(peer, 1)
 
     def _listen(self) -> None:
         """Wake the shards of a node that is silent, and not excused. Each member then waits for a random time, as if it
         had heard its leader until an election's time ago."""
-        for peer, heard in self._heard.items():
+        for peer, heard in self._last_frame_at.items():
             if self._ticks - heard <= self._patience_ticks() or peer in self._silent:
                 continue
             if not self._node.liveness.excuses(peer):

@@ -49,7 +49,7 @@ class SeenScripts:
         self._sources = Sources({})
         self._flushes: dict[GroupId, int] = {}
         """How often each shard has forgotten its scripts, when this was last looked at."""
-        self._told: dict[tuple[GroupId, str], Term] = {}
+        self._sent_in_term: dict[tuple[GroupId, str], Term] = {}
         """Which shards' leaders were sent which scripts, and in which term: the next one may not know them."""
 
     def look_at(self, command: Command, argv: list[bytes]) -> None:
@@ -64,7 +64,7 @@ class SeenScripts:
             self._sources.put_last(sha, source)
             while self._sources.size_bytes > MOST_SCRIPT_BYTES and len(self._sources) > 1:
                 self._sources.drop_first()
-                self._told.clear()
+                self._sent_in_term.clear()
 
     def maybe_get(self, sha: str) -> bytes | None:
         """The source of a script, if it is known."""
@@ -76,12 +76,12 @@ class SeenScripts:
         if NAMES_SCRIPT not in command.traits:
             return argv
         sha = argv[1].lower().decode("latin-1")
-        if sha in shard.keyspace.library.scripts or self._told.get((shard.group, sha)) == shard.raft.term:
+        if sha in shard.keyspace.library.scripts or self._sent_in_term.get((shard.group, sha)) == shard.raft.term:
             return argv
         source = self.maybe_get(sha)
         if source is None:
             return argv
-        self._told[shard.group, sha] = shard.raft.term
+        self._sent_in_term[shard.group, sha] = shard.raft.term
         return [b"EVAL_RO" if command.kind is Kind.DATA_READ else b"EVAL", source, *argv[2:]]
 
     def _follow_flushes(self) -> None:
@@ -91,4 +91,4 @@ class SeenScripts:
             if flushes > before.setdefault(group, flushes):
                 before[group] = flushes
                 self._sources = Sources({})
-                self._told.clear()
+                self._sent_in_term.clear()

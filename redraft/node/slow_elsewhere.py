@@ -71,7 +71,7 @@ class SlowElsewhere:
         self._refresh = refresh
         self._slow_from: dict[NodeId, int] = {}
         """The SLOWLOG threshold of each other node, in microseconds."""
-        self._told: list[tuple[Session | None, SlowCommand]] = []
+        self._slow_commands: list[tuple[Session | None, SlowCommand]] = []
         """Commands of this node's clients that the frame at hand tells of, and that SLOWLOG does not have yet."""
 
         self._sharers: dict[int, defaultdict[tuple[bytes, ...], deque[Session]]] = {}
@@ -111,7 +111,7 @@ class SlowElsewhere:
         else:
             session = node.desk.clients.get(word.session) or node.desk.parts.get(word.session) or self._sharer(word)
             if 0 <= node.settings.slowlog_log_slower_than <= word.duration_us:
-                self._told.append((session, word))
+                self._slow_commands.append((session, word))
             if session is not None and word.number != NOT_SHOWN:
                 node.peers.tell_slow(sender, SlowClient(word.number, *client_of(session)))
 
@@ -129,16 +129,16 @@ class SlowElsewhere:
 
     def on_turn(self, session: Session, command: Command, argv: list[bytes]) -> None:
         """Enter a transaction's forwarded command in SLOWLOG, if it was slow, in order with those executed here."""
-        for position, (client, word) in enumerate(self._told):
+        for position, (client, word) in enumerate(self._slow_commands):
             if client is session and word.words == shortened(command.shown(argv)):
-                self._enter(*self._told.pop(position))
+                self._enter(*self._slow_commands.pop(position))
                 return
 
     def finish(self) -> None:
         """Enter what is left of a frame's words, once all answers in it are taken."""
-        for told in self._told:
+        for told in self._slow_commands:
             self._enter(*told)
-        self._told.clear()
+        self._slow_commands.clear()
         self._sharers.clear()
 
     def _enter(self, session: Session | None, word: SlowCommand) -> None:

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("redraft.cluster")
 
-MOST_ASKED = 4
+MOST_UNANSWERED = 4
 """The most internal commands that may be unanswered while the next one is sent."""
 
 
@@ -129,9 +129,9 @@ class Talk:
         self._node, self._steps, self.term = node, steps, term
         self._free: dict[GroupId, list[Line]] = {}
         """Lines on which nothing waits for an answer."""
-        self._asked: deque[tuple[Said, Line]] = deque()
+        self._unanswered: deque[tuple[Said, Line]] = deque()
         """The words that are not answered yet, in order."""
-        self._most_asked = MOST_ASKED
+        self._most_unanswered = MOST_UNANSWERED
         self._has_begun = False
         self.is_over = False
 
@@ -144,14 +144,14 @@ class Talk:
                 answer = self._maybe_answer()
             except FailedError as error:
                 # What was said behind that word has failed as well.
-                self._asked = deque((said._replace(hears=lambda _: None), line) for said, line in self._asked)
+                self._unanswered = deque((said._replace(hears=lambda _: None), line) for said, line in self._unanswered)
                 self._say(self._steps.throw(error))
                 return
             if answer is not None:
                 said = self._steps.send(answer) if self._has_begun else next(self._steps)
                 self._has_begun = True
                 self._say(said)
-                if not self._asked:  # it waits for all answers, and has them
+                if not self._unanswered:  # it waits for all answers, and has them
                     self.step()
         except (StopIteration, FailedError) as end:
             log.debug("a talk with other shards is over: %r", end)
@@ -159,22 +159,26 @@ class Talk:
 
     def _maybe_answer(self) -> bytes | None:
         """The value to send to the steps now; None while they have to wait. Raises FailedError."""
-        asked = self._asked
-        while asked and (answer := asked[0][1].maybe_answer()) is not None:
-            said, line = asked.popleft()
+        unanswered = self._unanswered
+        while unanswered and (answer := unanswered[0][1].maybe_answer()) is not None:
+            said, line = unanswered.popleft()
             self._free.setdefault(said.group, []).append(line)
             if said.hears is None:
                 return answer
             said.hears(answer)
-        return b"" if len(asked) < self._most_asked and not (asked and asked[-1][0].hears is None) else None
+        return (
+            b""
+            if len(unanswered) < self._most_unanswered and not (unanswered and unanswered[-1][0].hears is None)
+            else None
+        )
 
     def _say(self, said: Said | None) -> None:
-        self._most_asked = MOST_ASKED if said is not None else 1
+        self._most_unanswered = MOST_UNANSWERED if said is not None else 1
         if said is None:
             return
         free = self._free.get(said.group)
         line = free.pop() if free else Line(self._node, self._node.sides[place_of(said.group)])
-        self._asked.append((said, line))
+        self._unanswered.append((said, line))
         if said.term:
             line.say_here(said.argv, said.term)
         else:
@@ -184,10 +188,10 @@ class Talk:
         """Say nothing more."""
         self.is_over = True
         self._steps.close()
-        for line in [*(line for free in self._free.values() for line in free), *(line for _, line in self._asked)]:
+        for line in [*(line for free in self._free.values() for line in free), *(line for _, line in self._unanswered)]:
             line.close()
         self._free.clear()
-        self._asked.clear()
+        self._unanswered.clear()
 
 
 def leads(side: Side, term: Term) -> bool:

@@ -242,7 +242,7 @@ def test_who_is_heard_elsewhere_no_more_gives_way_at_once(fleet: Fleet, third: C
     assert answer_of(second) == "b'OK'"
     third.hang_up()
     fleet[1].settle()
-    assert THREE not in fleet[1].node.door._said
+    assert THREE not in fleet[1].node.door._reports
 
 
 def test_what_who_is_silent_has_said_counts_no_more(fleet: Fleet, third: Client) -> None:

@@ -73,7 +73,7 @@ def test_keys_come_where_others_can_be_evicted(fleet: Fleet) -> None:
 def test_a_key_that_is_too_large_is_named_and_the_move_can_be_cancelled(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("redraft.node.talks.MOST_ASKED", 1)  # parts that share an entry are refused with it
+    monkeypatch.setattr("redraft.node.talks.MOST_UNANSWERED", 1)  # parts that share an entry are refused with it
     client, raft = fleet[3].connect(), fleet[1].node.shard.raft
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS[:30]], f"SET {KEYS[30]} {'v' * 5000}")[-1] == b"OK"
     assert raft.leader is not None

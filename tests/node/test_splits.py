@@ -123,7 +123,7 @@ def test_a_split_that_is_asked_for_again_and_again_is_logged_once(fleet: Fleet) 
     """A node asks until it sees the entry itself, also of the next leader."""
     fleet[3].connect().ask("REDRAFT SPLIT 1")
     fleet.tick_all()
-    (asked,) = fleet[3].node.changes._asked.values()
+    (asked,) = fleet[3].node.changes._undecided.values()
     for _ in range(2):
         fleet[1].node.config.propose(asked.proposal)
     finish(fleet)
