@@ -6,7 +6,7 @@ for one of 700,000 keys, in which no client would be served. Deadlines are kept 
 have none. A key whose deadline is at or before the time of the running command (`now_ms`, the entry's time, never a
 clock) does not exist for that command; a write removes it, a read passes it by (design section 5).
 
-A change. What a client sees otherwise than before is *told* to those who watch keys, and counted (`changes`). What
+A change. A write that a client could notice is *told* to those who watch keys, and counted (`changes`). What
 Redis does not tell of (the state of a stream's groups) and what turns out to be no change (a bit that was set already)
 is written *untold*: `mutable(…, told=False)` and `put_untold`, with `tell` behind it where there was a change after
 all.
@@ -61,7 +61,7 @@ def _held(segments: Sequence[Mapping[bytes, object]], keys: Iterable[bytes]) -> 
 
 
 _UNUSED: dict[bytes, AnyValue] = {}
-"""Stands for each segment of a database that no key ever came to."""
+"""Stands for each segment of a database that has never had a key."""
 
 
 class Keeper(Protocol):
@@ -105,8 +105,8 @@ class Database:
         self.graveyard = Graveyard() if graveyard is None else graveyard
         """Takes large values that no key has any more, to free them in slices."""
         self.segments: list[dict[bytes, AnyValue]] = [_UNUSED] * SEGMENTS
-        """The value of each key, in the segment that `segment` names. Only the methods below change them. Before the
-        first key they are all one, which stays empty: a database may never get a key."""
+        """The value of each key, in the segment that `segment_of` names. Only the methods below change them. Until the
+        first key comes, all segments are one shared empty dict: a database may never get a key."""
         self.size = 0
         """How many keys there are."""
         self.places = KeyPlaces(partial(_held, self.segments))
@@ -114,7 +114,7 @@ class Database:
         self.deadlines: dict[bytes, int] = {}
         self.due: SortedList[tuple[int, bytes]] = SortedList()
         self.dirty: set[bytes] = set()
-        """Keys whose record of the next flush is made of what they have then."""
+        """Changed keys: the next flush writes whatever they hold by then."""
         self.dirty_strings: dict[bytes, bytes] = {}
         """Keys that were set to a string without a deadline, and the string: that is what the next flush writes,
         unless the key is in `dirty` as well."""
@@ -254,7 +254,7 @@ class Database:
             self.on_change(self, key, True)
 
     def replace_all(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """As `put` for each key and its string, in order, and their deadlines go; half the time a key."""
+        """As `put` for each key and its string, in order, and their deadlines go; twice as fast per key."""
         if self.flushing is not None:
             self.flushing.save_all(keys)
         if self.on_change is not None:
@@ -320,8 +320,8 @@ class Database:
         return value
 
     def take_strings(self, keys: Iterable[bytes]) -> list[bytes]:
-        """As `take` for each key that has a string and no deadline, in a third of the time; the others. Nobody is told,
-        and the next flush neither: a trial that has added the keys is over."""
+        """As `take` for each key that has a string and no deadline, in a third of the time; return the other keys.
+        Neither observers nor the next flush hear of it: it undoes a trial that has added the keys."""
         segments, deadlines, discard = self.segments, self.deadlines, self.order.discard
         others: list[bytes] = []
         taken = size = 0
@@ -419,7 +419,7 @@ class Database:
         return self.footprint.places_bytes(self)
 
     def usage_bytes(self, key: bytes) -> int:
-        """Bytes that a key takes, with its value and its share of the places of all; 0 where it is not."""
+        """Bytes that a key takes, with its value and its share of the indexes; 0 if there is no such key."""
         value = self.peek(key)
         return 0 if value is None else content_bytes(key, value) + self.places_bytes() // self.size
 

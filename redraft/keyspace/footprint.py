@@ -1,12 +1,12 @@
 """What the keys of one database take in memory.
 
 Theory. `held_bytes` follows what keys and strings take with each change, which costs 20 ns a string. What a collection
-takes is worth some microseconds to find out, and it may change a thousand times before anybody asks: so the keys of
+takes costs some microseconds to find out, and it may change a thousand times before anybody asks: so the keys of
 those that changed are gathered in `uncounted`, and looked at when somebody asks, a slice at a time. Until then each
 counts as it did last. One that was never counted is taken to be small: keys are evicted by this figure, so a few large
 values must not be taken for many.
 
-What the containers take besides is known from their sizes, and what the allocator adds to strings from some of them
+What the containers take besides is known from their sizes, and what the allocator adds to strings from a sample
 (`keyspace.sizes`).
 
 Invariant (`check`): `held_bytes` is of all keys and of their values, but for those that were never counted.
@@ -33,12 +33,12 @@ from redraft.keyspace.sizes import (
 from redraft.values.value import AnyValue
 
 SPARSE_BYTES = 120
-"""A dict with more room than this for each of its keys was made for others that are gone."""
+"""A dict that takes more bytes than this per key still has the room of keys that are gone."""
 SPARSE_KEYS = 64
 TABLES_STEADY = 1024
 """While the number of keys has changed by less than one part in so many, their dicts are taken to be as large."""
 LOOKED_AT_KEYS = 64
-"""Keys of which it is found out what the allocator adds to them."""
+"""How many keys are sampled to find out what the allocator adds."""
 
 
 class Keys(Protocol):
@@ -72,9 +72,9 @@ class Footprint:
         self.uncounted: set[bytes] = set()
         """Keys whose values are to be counted: collections, and strings that are changed in place."""
         self._outdated: dict[bytes, int] = {}
-        """What those of them that were counted before have in `held_bytes`."""
+        """For each uncounted key that was counted before, the old size that `held_bytes` still includes."""
         self._added_bytes: float = ADDED_BYTES
-        """What the allocator adds to a key and its string, on average; found out when there were `_looked_at_size`."""
+        """What the allocator adds to a key and its string, on average; sampled at `_looked_at_size` keys."""
         self._looked_at_size = 0
         self._tables_bytes = 0
         """What the dicts of the segments took when there were `_tables_at_size` keys."""
@@ -124,7 +124,7 @@ class Footprint:
         self._looked_at_size = keys.size
 
     def count(self, most: int, peek: Callable[[bytes], AnyValue | None]) -> list[int]:
-        """Find out what so many of the uncounted values take."""
+        """Measure up to `most` of the uncounted values, and return their sizes."""
         uncounted, sizes = self.uncounted, []
         for _ in range(min(most, len(uncounted))):
             key = uncounted.pop()

@@ -1,8 +1,8 @@
-"""How the image names a key: by its database, its slot and its own name, so that a range of slots is one of the image.
+"""How the image names a key: by its database, its slot and its own name, so that slots in a range lie together.
 
 ```
 generation, key                          until the cluster is at the feature level `SLOTS_IN_IMAGES`
-generation ^ 0x40000000, slot, key       from the first flush on behind that (4 bytes and 2 bytes, big endian)
+generation ^ 0x40000000, slot, key       from the first flush after that (4 bytes and 2 bytes, big endian)
 ```
 
 An older version cannot read the second form. So a node takes it up when every node of the cluster knows it: until then
@@ -18,7 +18,7 @@ The form is each replica's own business: others may flush later, and nothing tha
 from __future__ import annotations
 
 SLOTS_BIT = 1 << 30
-"""It is inverted in the generation where a slot follows. Databases never reach it, and the receipts have it set."""
+"""This bit of a generation is inverted where a slot follows. It is 0 for every database, and 1 for the receipts."""
 
 
 def in_image(generation: int, *, has_slots: bool) -> int:
@@ -41,5 +41,5 @@ def key_of(image_key: bytes, *, has_slots: bool) -> bytes:
 
 
 def slot_of(image_key: bytes) -> int:
-    """The slot that stands before a key, where slots do."""
+    """The slot in an image key of the form that has one."""
     return int.from_bytes(image_key[4:6], "big")

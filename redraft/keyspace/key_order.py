@@ -28,7 +28,7 @@ RUN_KEYS = 1024
 RUNS_MERGED = 8
 """Runs that are merged into one, which takes a millisecond; longer ones are not merged again."""
 SMALL_RUN_KEYS = 64
-"""Fewer fresh keys than this are settled at once when somebody asks for order."""
+"""Up to so many fresh keys go straight into the sorted list when somebody asks for order."""
 MAX_RUNS = 128
 """Runs that may wait to be settled: beyond, each new run settles twice as many keys as it has."""
 
@@ -84,8 +84,8 @@ class KeyOrder:
     __slots__ = ("_fresh", "_gone", "_on_run", "_settled", "run_keys", "runs")
 
     def __init__(self, keys: Iterable[bytes] = (), on_run: Callable[[list[bytes]], None] | None = None) -> None:
-        """`keys` are in order. `on_run` is given the keys that are added, a run at a time: whatever is made of them
-        costs little a key."""
+        """`keys` are in order. `on_run` is given the keys that are added, a run at a time, so that its work costs
+        little per key."""
         self._on_run = on_run
         self._settled = _settled(list(keys))
         self.runs: list[list[bytes]] = []
@@ -194,7 +194,7 @@ class KeyOrder:
                 return key
 
     def settle(self, keys: int) -> None:
-        """Find the places of about so many keys of the runs; a few microseconds each."""
+        """Move about so many keys from the runs into the sorted list; a few microseconds each."""
         gone = self._gone
         settled = self._settled
         while self.runs and keys > 0:

@@ -102,7 +102,7 @@ class KeyPlaces:
         """Keys in all lists, and waiting, with those that are deleted or stand there twice."""
         self._unplaced_runs: list[list[bytes]] = []
         self._scanned = False
-        """Whether new keys do not wait."""
+        """Whether somebody has scanned or asked for slots: new keys are then dealt out at once."""
         self._ordered: list[bytes] | None = None
         """The list that was put in order last."""
         self._ordered_places: list[int] = []
@@ -145,7 +145,7 @@ class KeyPlaces:
                 self._divide(number)
 
     def settle(self, keys: int) -> bool:
-        """Find the places of about so many keys that wait, half a microsecond each; whether any did."""
+        """Deal out about so many waiting keys, half a microsecond each; return whether any were waiting."""
         if not self._unplaced_runs:
             return False
         while self._unplaced_runs and keys > 0:
@@ -155,8 +155,8 @@ class KeyPlaces:
         return True
 
     def prepare(self, keys: int) -> bool:
-        """The keys of slots will be asked for: new keys wait no more from now on. Find the places of about so many that
-        do; whether others still wait."""
+        """Prepare for requests by slot: new keys wait no more from now on. Deal out about so many waiting keys; return
+        whether others still wait."""
         self._scanned = True
         self.settle(keys)
         return bool(self._unplaced_runs)
@@ -232,7 +232,7 @@ class KeyPlaces:
     def keys_from(self, place: int, count: int) -> tuple[list[bytes], int]:
         """`count` keys (at least 1) with a place from `place` on, or some more where several have one place; and the
         place where to go on, 0 at the end. Among them may be keys that were deleted a moment ago. While too many keys
-        wait it is no key, and the place to ask for again."""
+        wait to be dealt out, it returns no keys, and the place to ask for again."""
         self._scanned = True
         if self.settle(DEALT_KEYS) and self._unplaced_runs:
             return [], max(place, 1)
@@ -253,7 +253,7 @@ class KeyPlaces:
         return found, 0
 
     def keys_in_slots(self, first: int, last: int, count: int) -> list[bytes]:
-        """The keys of slots from one to another, those of the first places: at least `count`, if there are as many."""
+        """The first keys, by place, of the slots `first` to `last`: at least `count`, if there are as many."""
         self.settle(self._entries)
         found: list[bytes] = []
         place, end = first << CRC_BITS, last + 1 << CRC_BITS

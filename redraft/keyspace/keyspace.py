@@ -114,7 +114,7 @@ class Keyspace:
         """The databases that are made, by number and in that order; `database` finds any. Database 0 is always among
         them, since every context begins with it selected."""
         self.receipts = Database(receipts.GENERATION, self.graveyard)
-        """What writes with names were answered (see `keyspace.receipts`); no client can select it."""
+        """The answers that named writes were given (see `keyspace.receipts`); no client can select it."""
         self.limit = database_count
         self.thresholds = thresholds.DEFAULT
         """Where the larger encodings of collections begin, as the log says."""
@@ -129,7 +129,7 @@ class Keyspace:
         self.observers: list[Observer] = []
         """Who is called before each change (see `observe`)."""
         self.trial: Trial | None = None
-        """The trial under way: meanwhile no observer is called, but they may leave."""
+        """The trial under way: meanwhile no observer is called, but one may stop observing."""
         self._on_change: Callable[[Database, bytes, bool], None] | None = None
         """What every database calls just before each write: all observers, and `waiters` while there are any."""
 
@@ -159,7 +159,7 @@ class Keyspace:
         return waiter
 
     def adopt_waiters(self, waiters: Waiters) -> None:
-        """Have these wait, and no others (the keyspace was read anew from disk)."""
+        """Replace all waiters with these (the keyspace was read anew from disk, or a trial begins or ends)."""
         self.waiters = waiters
         self._follow_changes()
 
@@ -218,8 +218,8 @@ class Keyspace:
         self.limit = limit
 
     def flush_database(self, number: int) -> None:
-        """Empty a database (FLUSHDB); O(1). One that holds nothing keeps its generation, whatever of its past this
-        replica has still to write: a generation may depend on the log only."""
+        """Empty a database (FLUSHDB); O(1). One that is empty already keeps its generation, even if this replica has
+        deletions still to flush: a generation may depend on the log only."""
         old = self.databases.get(number)
         if old is None or not old.size:
             return
@@ -400,8 +400,8 @@ class Keyspace:
         return bool(self.receipts.order.runs)
 
     def settle(self, keys: int) -> None:
-        """Find the places of about so many keys, in the order of a scan first: that is far less work. Where all have
-        theirs, count values."""
+        """Put about so many keys in order: by place first, which is far less work, then by name. When all keys are in
+        order, measure uncounted values."""
         for database in self.parts():
             if database.order.runs:
                 if not database.places.settle(keys):
@@ -413,8 +413,8 @@ class Keyspace:
                 return
 
     def prepare_slots(self, keys: int) -> bool:
-        """Find the places of about so many keys, since those of some slots will be asked for: that would take half a
-        second for a million at once. Whether there are more."""
+        """Find the places of about so many keys before the keys of slots are asked for: a million at once would take
+        half a second. Return whether more are left."""
         return any(database.places.prepare(keys) for database in self.parts() if database.size)
 
     # Memory.
@@ -432,7 +432,7 @@ class Keyspace:
         return sum(database.places_bytes() for database in self.databases.values() if database.size)
 
     def unwritten_bytes(self) -> int:
-        """What it takes to know which keys the image lacks, those of a flush under way included; 0 where it has all."""
+        """The memory that the sets of unflushed keys take, those of a flush under way included; 0 without such keys."""
         databases = self.parts()
         flushes = [database.flushing for database in databases]
         held = [(database.dirty, database.dirty_strings) for database in databases]

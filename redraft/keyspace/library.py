@@ -15,11 +15,11 @@ import msgspec
 from msgspec import structs
 
 MOST_SCRIPT_BYTES = 4 * 1024 * 1024
-"""All of them are written with each image."""
+"""The limit for all scripts together: each flush writes all of them."""
 
 
 class Sources(dict[str, bytes]):
-    """Scripts by SHA-1, and how many bytes they are: each of thousands that a client sends is added to a copy."""
+    """Scripts by SHA-1, with their total size, so that adding one to a copy need not sum up thousands again."""
 
     __slots__ = ("size_bytes",)
 

@@ -60,7 +60,7 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
     coming: dict[int, Coming] = {}
     """The incoming moves by number; each stays until it is over."""
     over: int = 0
-    """The highest number of a move that is over, of those that have left something to be forgotten."""
+    """The highest number of a move that is over and forgotten here (`forget`); steps up to that number are stale."""
 
     @cached_property
     def hidden(self) -> frozenset[int]:
@@ -71,7 +71,7 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @cached_property
     def elsewhere(self) -> frozenset[int]:
-        """Those of the hidden slots whose keys clients have at another shard: what becomes of them here is no news."""
+        """The hidden slots that another shard serves to clients: changes of their keys here cause no events."""
         undecided = [in_ranges(each.slots) for each in self.leaving.values() if not each.is_given]
         return self.hidden.difference(*undecided)
 
@@ -155,15 +155,15 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return self._with_coming(move, structs.replace(coming, attempt=max(coming.attempt, attempt), next=-1))
 
     def after_flush(self) -> Ownership:
-        """Keys were deleted here that their shard may still have: all attempts must begin anew."""
+        """FLUSHDB has deleted keys here that a move's source may still have: all attempts must begin anew."""
         coming = {move: each if each.is_owned else structs.replace(each, next=-1) for move, each in self.coming.items()}
         return self if coming == self.coming else structs.replace(self, coming=coming)
 
     # At both.
 
     def end(self, move: int) -> Ownership:
-        """The move is over, as the config table has it. If that was undecided here, the other shard has declined for
-        good."""
+        """The config table says that the move is over. If it was still undecided here, the destination has declined it
+        for good, and this shard takes the slots back."""
         leaving = self.leaving.get(move)
         return self if leaving is None or leaving.is_given else self.unseal(move)
 
@@ -177,7 +177,7 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return structs.replace(self, leaving=leaving, coming=coming, over=max(self.over, move))
 
     def settle(self, move: int, slots: SlotRanges, epoch: int) -> Ownership:
-        """Own these slots, whatever was under way: it was decided anew, as the move of this number."""
+        """Own exactly these slots, whatever was under way: a recovery has decided so, under the number `move`."""
         if move <= self.over or move in self.leaving:
             return self
         others = ranges_of(ALL_SLOTS - in_ranges(slots))

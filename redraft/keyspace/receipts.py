@@ -1,4 +1,4 @@
-"""Receipts: what writes were answered that carry names, so that none is done twice.
+"""Receipts: the answers that named writes were given, kept so that no such write is done twice.
 
 Theory. A client that does not know what has become of a write can only send it again, and then it may be done twice. So
 a write may carry a name (REDRAFT ONCE). With what it does, the log says what it was answered: that is its *receipt*,
@@ -19,7 +19,7 @@ from redraft.ids import SLOT_COUNT, Slot
 from redraft.resp.reply import Encoded
 
 GENERATION = (1 << 31) - 1
-"""The largest that an image can have; databases never get there."""
+"""The generation of the receipts: the largest that an image can have, which databases never reach."""
 _SIZE = struct.Struct(">I")
 
 

@@ -2,11 +2,11 @@
 
 Theory. What a database takes is what its strings and values take (`values.sizes`), and the room in the containers in
 which a key has its places. Strings are counted by their length as they change, which costs next to nothing; what the
-allocator adds to them is found out of some, once a second. Dicts have up to twice the room that their keys need: they
+allocator adds to them is sampled once a second. Dicts have up to twice the room that their keys need: they
 tell themselves how much it is. `tests/commands/test_memory_usage.py` holds all of that against what Python allocates,
 and `tests/support/truth.py` against what the process grows by.
 
-What this leaves out: copies that pass. A key that changed is held for the next flush, and what was let go of until the
+What this leaves out: transient copies. A key that changed is held for the next flush, and what was let go of until the
 graveyard is empty; neither counts against `maxmemory`, as Redis leaves its buffers for the disk out.
 """
 
@@ -18,7 +18,7 @@ from redraft.values.sizes import NUMBER_BYTES, SLOT_BYTES, STRING_BYTES, allocat
 from redraft.values.value import AnyValue
 
 KEY_BYTES = 2 * STRING_BYTES
-"""What every key costs besides what is in it and in its string, and what is found out of some."""
+"""What every key costs besides the bytes of its name and its string, and besides what the allocator adds."""
 ADDED_BYTES = 16.0
 """What the allocator adds to a key and its string, if nobody has looked."""
 PLACES_BYTES = int(2 * SLOT_BYTES)
@@ -39,7 +39,7 @@ def value_bytes(value: AnyValue) -> int:
         return len(value)
     if isinstance(value, bytearray):
         return list_bytes(value) - STRING_BYTES
-    return value.memory_bytes() + NUMBER_BYTES - STRING_BYTES  # it notes what was counted
+    return value.memory_bytes() + NUMBER_BYTES - STRING_BYTES  # the number is its `counted_bytes`
 
 
 def added_bytes(items: Iterable[tuple[bytes, AnyValue]]) -> int:

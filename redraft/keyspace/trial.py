@@ -67,7 +67,7 @@ class DatabaseTrial:
         self.saved[key] = value, self._database.deadlines.get(key)
 
     def _keep(self, value: AnyValue) -> None:
-        """A value may be changed in place."""
+        """Keep the original of a value that may be changed in place: copy it, or have it note its changes."""
         if not isinstance(value, bytes) and id(value) not in self._originals:
             self._originals[id(value)] = value, value if noted.maybe_note(value) else value.copy()
 
@@ -147,7 +147,7 @@ class KeyspaceTrial:
         self.touches = 0
         """How often a key was about to be changed."""
         self.unexecuted: Iterator[Place] = iter(())
-        """The keys of writes that the trial did not need to execute. Mostly nobody watches keys, and so asks."""
+        """The keys of writes that the trial did not need to execute. They are listed only if somebody asks."""
         self._unexecuted: set[Place] = set()
         self._keyspace = keyspace
         self._was_reshaped = False
@@ -169,12 +169,12 @@ class KeyspaceTrial:
 
     @property
     def is_reshaped(self) -> bool:
-        """Whether databases were emptied or exchanged: what is done in a new one is not told."""
+        """Whether databases were emptied or exchanged; the trial does not see the changes in a new one."""
         return self._keyspace.generations != self._generations
 
     def has_touched(self, place: Place) -> bool:
-        """Whether a key may have been changed so far, or was at all if the trial is over. What emptied or exchanged
-        databases may have changed any."""
+        """Whether the trial may have changed a key so far; it may be asked after `undo`, too. A trial that has emptied
+        or exchanged databases may have changed any key."""
         number, key = place
         if self._was_reshaped or self.is_reshaped or number >= len(self._generations):
             return True

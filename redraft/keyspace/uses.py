@@ -14,7 +14,7 @@ of the reads that others have answered, a few times a second.
 
 Invariant (`check`): the row has exactly the marked keys, each once.
 
-What this leaves out: which keys a command uses (`shard.executor`), and which are evicted (`node.evictor`).
+What this leaves out: which keys a command uses (`shard.used_keys`), and which are evicted (`node.evictor`).
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ MOST_FREQUENT = 255
 GONE = -1
 """The mark of a key that was deleted: if it is created again, it counts as new."""
 SPARE_KEYS = 1000
-"""So many marks may be of keys that are gone, and one in four."""
+"""The row is swept when it has this many keys, and a quarter, more than the database."""
 MOST_READ_KEYS = 10_000
-"""What is told to the leader at once; the rest is left out."""
+"""About so many keys of a database are reported to the leader at once; the rest is left out."""
 
 
 class Frequency:
@@ -109,7 +109,7 @@ class Uses:
         return mark if self._frequency is None else self._frequency.now(mark, now_ms)
 
     def orders(self, keys: list[bytes], now_ms: int) -> list[int]:
-        """As `order`, of keys that are there; a fifth of the time a key."""
+        """As `order`, for keys that are there; five times as fast per key."""
         marks, frequency = self._marks, self._frequency
         if frequency is not None:
             return [self.order(key, now_ms) for key in keys]

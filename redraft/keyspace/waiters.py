@@ -36,7 +36,7 @@ class Waiter(msgspec.Struct, array_like=True):
     keys: list[bytes]
     """What it waits for; any of them will do."""
     argv: list[bytes]
-    """The command to try again, with what it said about the state of its time (XREAD's `$`) made definite."""
+    """The command to try again; arguments that meant "now" (XREAD's `$`) are replaced with fixed values."""
     type_name: bytes
     """The type that a key must have to be looked at (`list`, `zset`, `stream`)."""
     timeout_ms: int
@@ -106,8 +106,8 @@ class Waiters:
             self._touched[place] = None
 
     def touch_database(self, database: int) -> None:
-        """All keys of a database are about to change. They are in the order of those who wait, so that it does not
-        depend on who waited once; local waiters come last, since other replicas know nothing of them."""
+        """All keys of a database are about to change. They are touched in the order of the present waiters, which does
+        not depend on earlier ones; local waiters come last, since other replicas know nothing of them."""
         for waiter in sorted(self.by_token.values(), key=lambda waiter: waiter.local):
             if waiter.database == database:
                 self._touched.update(dict.fromkeys((database, key) for key in waiter.keys))

@@ -13,7 +13,7 @@ call for several that were joined; a batch with `index` was proposed under `term
 still take unlogged items until it is applied.
 
 A script is *tried* before it can be logged (`shard.trial`): its place among the fragments is empty until then. A
-transaction that relies on keys with a deadline is left out if that comes before the entry (`expire`).
+transaction that watches a key with a deadline is left out if the key expires by the time of the entry (`expire`).
 """
 
 from __future__ import annotations
@@ -51,14 +51,14 @@ class Transaction(NamedTuple):
     """The keys that it relies on. Scripts before it in its batch must not change them: else nothing of it is executed,
     and the reply is a null array."""
     until_ms: int = NEVER_MS
-    """When the first of them is over by itself: an entry of that time or later does not execute it either."""
+    """When the first watched key expires: an entry of that time or later does not execute the transaction either."""
 
 
 class Repetition(NamedTuple):
     """What tried commands did, to be done again in earnest; it stands in an item where these had their `Command`."""
 
     repeat: Callable[[], list[Reply]]
-    """Does it; the replies to the commands."""
+    """Executes the writes again, and returns the replies to the commands."""
 
 
 NOT_DONE = Repetition(lambda: [NIL_ARRAY])
@@ -73,9 +73,9 @@ class Expiring(NamedTuple):
     first: int
     """The position of the first of its fragments."""
     fragments: int
-    """How many it has; none if it is not logged."""
+    """How many fragments it has; 0 if it is not logged."""
     logged: int
-    """Commands and marks in them."""
+    """How many commands these fragments hold, MULTI, EXEC and SELECT included."""
     database: int
     """The database that the log has selected behind it."""
 
@@ -137,15 +137,15 @@ class Batch:
         self.fragments: list[bytes] = []
         self.logged_bytes = 0
         self.logged = 0
-        """Commands and marks in the fragments."""
+        """How many commands the fragments hold, MULTI, EXEC and SELECT included."""
         self.writes = 0
         """Write commands among the items, each command of a transaction counted."""
         self.database = 0
         """The database that the fragments so far have selected."""
         self.joined: Joined | None = None
         self.joined_calls = self.joined_start = self.joined_end = 0
-        """How the last calls were joined that are logged as one, how many they are, and their fragments: more can join
-        them as long as they are last."""
+        """How many calls were last joined into one logged command (by `joined`), and the range of their fragments. More
+        calls can join them as long as no other fragment follows."""
         self.joins: Command | None = None
         """The command of those calls, while nothing else was added behind them."""
         self.index: Index | None = None
@@ -157,11 +157,11 @@ class Batch:
         """The items that must be tried before the batch can be logged."""
         self.expiring: list[Expiring] = []
         self.trial_ns = 0
-        """How long the trial may take."""
+        """How long the trial is expected to take, by what its commands have taken so far."""
         self.touched: KeyspaceTrial | None = None
         """Tells, after a trial, which keys it has touched."""
         self.data = b""
-        """The data of the entry, where a trial belongs to them: it is not made anew if Raft refuses it for now."""
+        """The entry's data after a trial. It is kept so that the trial is not repeated if Raft refuses it for now."""
         self.owners: list[Any] = []
         """For the node: the distinct owners of the items, in order of arrival."""
 
@@ -240,7 +240,7 @@ class Batch:
             self.expiring.append(Expiring(len(self.items) - 1, first, count, self.logged - logged, self.database))
 
     def expire(self, time_ms: int) -> None:
-        """The entry will be of this time: leave out the transactions that are executed only until then."""
+        """Leave out the transactions that watch a key which expires by `time_ms`, the time of the entry."""
         for item, first, count, logged, database in self.expiring:
             run = self.items[item]
             if isinstance(run.command, Transaction) and run.command.until_ms <= time_ms:
@@ -286,12 +286,12 @@ class Batch:
         self.logged += 1
 
     def _end_joined(self) -> None:
-        """Say how many the last calls are that are logged as one."""
+        """Write the head of the command that joins the last calls, now that their number is known."""
         if self.joined is not None:
             self.fragments[self.joined_start] = self.joined.begin(self.joined_calls)
 
     def encode(self, time_ms: int, seed: int) -> bytes:
-        """The data of the entry, all writes being in it."""
+        """The data of the entry that holds all writes of the batch."""
         self._end_joined()
         return entry.encode(time_ms, seed, self.fragments, self.logged)
 

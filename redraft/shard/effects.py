@@ -1,4 +1,4 @@
-"""What scripts wrote, as it is logged and executed in earnest.
+"""What scripts wrote on trial, as it is logged and then executed *in earnest*: for good, once it is committed.
 
 It comes in parts. A part is the transaction of one script; or a run, of scripts that wrote once each and called the
 same command, which is logged and executed like any run of writes.
@@ -21,7 +21,7 @@ class Effect(msgspec.Struct, gc=False):
     argv: list[bytes]
     database: int
     reply: bytes = b""
-    """What it answered, where that is compared."""
+    """Its encoded reply on trial, for `Trial.compares`."""
 
 
 class Part(NamedTuple):
@@ -32,7 +32,7 @@ class Part(NamedTuple):
 
 
 def parts_of(scripts: list[list[Effect]]) -> list[Part]:
-    """The parts that the effects of scripts are, one script behind the other."""
+    """Group the effects of consecutive scripts into parts."""
     parts: list[Part] = []
     run: list[Effect] = []
     last: Command | None = None
@@ -60,8 +60,8 @@ def _is_plain(command: Command) -> bool:
 
 
 def logged(parts: list[Part], selected: int) -> tuple[bytes, int]:
-    """The fragment of parts where the log has selected a database, and selects it afterwards; and of how many RESP
-    arrays it is."""
+    """The log fragment of `parts`, and how many RESP arrays it holds. The log has selected the database `selected`
+    before the fragment, and has it selected again at its end."""
     fragments: list[bytes] = []
     count = 0
     database = selected

@@ -42,7 +42,7 @@ class EntryHeader(NamedTuple):
     time_ms: int
     seed: int
     commands: int = 0
-    """Commands and marks in the entry."""
+    """How many commands the entry holds, MULTI, EXEC and SELECT included."""
 
 
 class LoggedCommand(NamedTuple):
@@ -65,7 +65,7 @@ def select(database: int) -> bytes:
 
 
 def encode(time_ms: int, seed: int, fragments: list[bytes], count: int | None = None) -> bytes:
-    """An entry's data from packed commands; `count` is how many, if a fragment has not one each."""
+    """An entry's data from packed commands; `count` is their number, unless each fragment holds exactly one."""
     return _HEADER.pack(VERSION, time_ms, seed, len(fragments) if count is None else count) + b"".join(fragments)
 
 

@@ -6,7 +6,7 @@ on the machine (no memory, the operating system, the disk) is not: it is let thr
 
 Nothing that a client sends, by way of whatever node with whatever settings, stops a replica that finds it in the log:
 what cannot be executed is answered with an error, by what the log says alone. A command that this version does not know
-is no client's, since its leader knew it: a replica that passed it by would differ from the others, so it stops.
+is no client's mistake, since the leader knew it: a replica that skipped it would differ from the others, so it stops.
 
 Writes and reads have a context each. Both see the same keyspace; but a read draws its randomness apart from the
 entry's, since reads are executed on one replica only and must leave no trace in what later writes draw.
@@ -50,7 +50,7 @@ SlowCallback = Callable[[object, Command, list[bytes], int], None]
 
 _MARKS = ([b"MULTI"], [b"EXEC"])
 RUN_NS = 1_000_000
-"""Commands are timed one by one when one that takes less than this is to be reported as slow."""
+"""If the threshold for slow commands is below this, commands are timed one by one and not run in bulk."""
 
 INTERNAL_ERROR = "ERR internal error: the command failed unexpectedly and was logged; nothing else is affected"
 
@@ -102,7 +102,7 @@ class Executor:
         """Whether executed commands are counted: those of this node's clients, and not what it finds in the log."""
         self.on_slow: SlowCallback | None = None
         self.commands = 0
-        """How many of those there were."""
+        """How many commands were counted."""
         self.errors = ErrorCounts()
         """Errors that commands ended with."""
         self.lookups = Lookups(table)
@@ -164,7 +164,7 @@ class Executor:
                 if not command.internal:
                     context.waiter_token = None
                     return self._refuse(command, argvs)
-                database = 0  # it is of no database; only REAP is, and does no harm
+                database = 0  # of the internal commands only REAP uses a database, and it does no harm there
             context.db = self.keyspace.databases[database]
         context.database = database
         handler, run = command.handler, command.run
@@ -227,7 +227,7 @@ class Executor:
         return replies
 
     def _refuse(self, command: Command, argvs: list[list[bytes]]) -> list[Reply]:
-        """The replies of commands for a database that the log has not made: one of a node with other settings."""
+        """Refuse commands for a database that the log has not allowed: they came from a node with other settings."""
         error = CommandError(errors.DB_INDEX_OUT_OF_RANGE)
         return [self.failed(command, argv, error) for argv in argvs]
 
@@ -283,7 +283,7 @@ class Executor:
                 token = self.write_context.waiter_token
                 replies = self.write(None, command, argvs, database)
                 if token is not None and command.blocking and not isinstance(replies[0], Waiter):
-                    # Its client may be at this node, and have lost the one that it asked.
+                    # The command's client may be at this node, and the leader that it was passed on to may be lost.
                     self.write_context.served.append((token, replies[0]))
             else:
                 for argv in argvs:
@@ -300,7 +300,7 @@ class Executor:
             ) from error
 
     def begin(self, header: EntryHeader) -> None:
-        """What is executed from now on is of the entry with this header."""
+        """Execute what follows with the time and the seed of this entry."""
         self.write_context.begin(header.time_ms, header.seed)
         self.present.set_state(header.time_ms)
 
@@ -348,7 +348,7 @@ class Executor:
             context.serving = None
 
     def failed(self, command: Command, argv: list[bytes], error: Exception) -> CommandError:
-        """The reply of a command that has raised an error. Raises it where that depends on the machine."""
+        """The reply of a command that has raised an error. An error that depends on the machine is raised again."""
         if not isinstance(error, CommandError):
             if depends_on_machine(error):
                 raise error
@@ -365,7 +365,7 @@ class Executor:
 
 
 def depends_on_machine(error: Exception) -> bool:
-    """Whether an error stops the node: another one may not have it."""
+    """Whether an error must stop the node, because other replicas may not meet it."""
     return isinstance(error, (MemoryError, OSError, StorageError))
 
 

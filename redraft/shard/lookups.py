@@ -1,9 +1,9 @@
 """How often reads found their keys: keyspace_hits and keyspace_misses (Redis: db.c, lookupKey).
 
-A reply that says something was made of a key that is there. So a run costs one look at all its replies, and only
-where one says nothing (no value, 0, an empty row) is the key looked for again; the hits are the calls less the misses.
-Commands of several keys, and those that answer something in any case (`TTL`), tell nothing by that: their keys are
-always looked for. So are, before it is executed, those that a write looks for as a read does (`GETDEL`).
+For most reads a reply that is not empty proves that the key exists. So a run costs one look at all its replies, and
+only for an empty one (null, 0, an empty array) is the key looked up again; the hits are the calls less the misses.
+The replies of commands with several keys, and of those that always answer something (`TTL`), prove nothing: their keys
+are always looked up. So are the keys of a write that also reads (`GETDEL`), before it is executed.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Lookups:
     def look(self, command: Command, argvs: list[list[bytes]], replies: list[Reply], db: Database, now_ms: int) -> None:
         """Count a run. Where each reply tells of a key that is there, nothing is to be counted."""
         if command.null_tells:
-            # What says nothing and is not null is an empty string.
+            # Only null is a miss: any other empty reply is an empty string.
             self._missed_of_one += replies.count(None)
         elif command.reply_tells:
             key = command.first_key
@@ -61,7 +61,7 @@ class Lookups:
                 self._missed += len(keys) - found
 
     def look_in_script(self, context: Context, command: Command, argv: list[bytes], reply: Reply) -> None:
-        """Count a read that a script has called: it is none of the calls of its command."""
+        """Count a read that a script has called; `Command.calls` does not include it."""
         if reply and command.reply_tells:
             self._found += 1
         elif reply is None and command.null_tells:

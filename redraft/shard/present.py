@@ -7,7 +7,7 @@ once, the next leader, whose clock may be behind, could show it again. What only
 leader's clock, which reads never see before the state's. (The leader's clock here is what it would stamp into an entry
 now, see `state_clock`, and never its wall clock.)
 
-Invariant: the context of reads hides keys by the state's clock, but within `as_of`.
+Invariant: the context of reads hides keys by the state's clock, except within `as_of`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Present:
         self._state_ms = 0
 
     def set_state(self, time_ms: int) -> None:
-        """The state's time; the present is no earlier."""
+        """Set the state's time, and raise the present to it if that is behind."""
         context = self._context
         self._state_ms = context.now_ms = time_ms
         if context.clock_ms < time_ms:
@@ -43,7 +43,7 @@ class Present:
         return self._context.clock_ms
 
     def set_clock(self, now_ms: int) -> None:
-        """The present, by the leader's clock; never before the state's."""
+        """Set the present by the leader's clock, but never before the state's time."""
         context = self._context
         context.clock_ms = max(now_ms, context.now_ms)
 

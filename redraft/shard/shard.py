@@ -52,7 +52,7 @@ from redraft.shard.executor import Executor
 from redraft.shard.trial import GivenUpError, Trial
 
 BATCH_BYTES = 4 * 1024 * 1024
-"""A batch that has logged this much is closed, so that no entry grows past one write beyond it."""
+"""A batch that has logged this much is closed, so an entry exceeds this size by its last addition at most."""
 
 FULL_BYTES = 32 * 1024
 """While an entry is on its way, what comes in gathers until it is this much (as Nagle's algorithm sends segments): an
@@ -64,8 +64,7 @@ FEW_WRITES = 4
 moment, so that the clients that were just answered can join the next entry."""
 
 TRIAL_NS = 50_000_000
-"""A batch whose scripts may take this long, by what they have taken so far, is closed; reads are answered between two
-of those."""
+"""A batch is closed when its scripts are expected to take this long; reads are answered between two such batches."""
 
 UNKNOWN_OUTCOME = (
     "UNKNOWN the leader was lost before the outcome of the write was known: it may or may not have been applied"
@@ -84,7 +83,8 @@ class AppliedPoint(msgspec.Struct, frozen=True, array_like=True):
     conf: ConfState = ConfState()
     """The group's members; none where nothing was ever said of them, and the node is alone."""
     table_version: int = 0
-    """The config table by which its leader changed them last. A later leader whose table is older changes nothing."""
+    """The version of the config table by which the members were last changed. A leader whose table is older changes
+    nothing."""
 
 
 class FlushPoint(msgspec.Struct, frozen=True, array_like=True):
@@ -101,7 +101,7 @@ class Outcome(NamedTuple):
     replies: list[list[Reply]]
     """The replies for each item of the batch."""
     is_free: bool = False
-    """Whether nothing of it was executed, nor ever will be: another leader may have it."""
+    """Whether nothing of it was executed, nor ever will be, so that it may be sent to another leader."""
 
 
 class Shard:
@@ -145,7 +145,7 @@ class Shard:
         self._time_ms = applied.time_ms
         self.flush: Flush | None = None
         self.first_ownership: Ownership | None = None
-        """What it owned when it was made, if that is not what the cluster was founded with."""
+        """What the shard owned when it was made; None for a shard that the cluster was founded with."""
         self.closed: frozenset[int] = frozenset()
         """Slots that no commands are taken for any more, since their seal is on its way (see `keyspace.ownership`)."""
         self.logged_bytes_since_flush = 0
@@ -266,8 +266,8 @@ class Shard:
 
     @property
     def congested(self) -> bool:
-        """Whether Raft refused the last proposal for now: no more writes should be taken. Nor should they where scripts
-        that wait for their turn are much to hold."""
+        """Whether no more writes should be taken: Raft has refused the last proposal for now, or the batches that wait
+        for their trial hold `BATCH_BYTES` or more."""
         closed = self._closed
         return bool(closed) and (not closed[0].tried or sum(batch.logged_bytes for batch in closed) >= BATCH_BYTES)
 
@@ -296,8 +296,8 @@ class Shard:
         return bool(self._in_flight or self.batch.items)
 
     def propose(self, now_ms: int, *, everything: bool = False) -> list[Outcome]:
-        """Make entries of the batches that hold writes: of the open one if it may be, or `everything`. Returns what
-        could be answered at once: batches without writes, and batches that Raft refused (with the error as every
+        """Make entries of the closed batches, and of the open one if `may_propose` or `everything` says so. Returns
+        what could be answered at once: batches without writes, and batches that Raft refused (with the error as every
         reply)."""
         outcomes: list[Outcome] = []
         # The open batch is closed when no other is left: else one that waits for its scripts' turn would always be
@@ -476,7 +476,7 @@ class Shard:
 
     @property
     def is_held(self) -> bool:
-        """Whether this replica has the shard's data: it has applied that it is of the group."""
+        """Whether this replica has the shard's data: the configuration that it has applied names it as a member."""
         return self.applied.conf.has(self.raft.id)
 
     def statistics(self) -> dict[str, int]:

@@ -4,16 +4,15 @@ Theory. A wall clock is right in the long run, and may jump at any moment; a mon
 knows no date. So the state's time is monotonic time plus an offset: it goes on at the pace of real time whatever wall
 clocks do, and only the offset is changed:
 
-* *heard*. A replica that does not lead keeps the offset at which it would say what its leader says. A word is never
-  early, but for what two clocks drift apart, and may be late by any time; so a word that is ahead of what was expected
-  counts at once, and one that is behind moves the expectation no faster than clocks may drift. What remains is the
-  least delay of late. So whoever leads next goes on where the last leader stood, without a leap and without a stall.
+* *heard*. A follower keeps the offset at which its clock shows the time that its leader reports. A report is never
+  early, except by the drift of two clocks, and may be late by any time; so a report that is ahead of what was expected
+  counts at once, and one that is behind moves the expectation no faster than clocks may drift. The error that remains
+  is the shortest recent delay. So whoever leads next goes on where the last leader stood, without a leap or a stall.
 * *drawn*. The leader moves the offset towards what a majority's wall clocks say (`node.clocks`), by no more than
   `DRAWN_PPM` of the time that passes: a time to live of up to a thousand seconds is right within a second also while
   it is drawn, and a longer one within a thousandth of itself.
-* *raised*. To the time of an entry that was applied, which is never ahead of its leader's clock.
-* *set*, which is a leap: only where the state's time is not going on anywhere, and by whom and when is told in
-  `node.clocks`.
+* *raised*. A replica raises it to the time of an entry that was applied, which is never ahead of its leader's clock.
+* *set*. This is a leap, made only when no replica has the clock running; `node.clocks` says who sets it, and when.
 
 A leader's time never goes back: where it is drawn back, it goes more slowly. A follower's expectation may.
 

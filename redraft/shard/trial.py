@@ -7,9 +7,9 @@ executes them as a transaction.
 
 A trial needs the very state in which its entry will be executed. So a batch that holds a script is proposed when
 nothing is under way, and all of it up to its last script is executed on trial, under the time and the seed that its
-entry will have; then everything is put back (`keyspace.trial`). What was written by drawing lots, or by the time, comes
-out the same when the effects are executed in earnest: the lots are drawn for the same writes in the same order. Reads
-draw apart. A write that changed nothing and drew nothing is no effect.
+entry will have; then everything is put back (`keyspace.trial`). Writes that depend on chance or on the time come out
+the same when the effects are executed *in earnest*, after the commit: the same writes draw the same random numbers in
+the same order. Reads have a generator of their own. A write that changed nothing and drew nothing is no effect.
 
 The answer of a script is the one that it gave on trial; its client gets it when the effects have been executed. A batch
 whose scripts wrote nothing needs no entry.
@@ -17,9 +17,9 @@ whose scripts wrote nothing needs no entry.
 Scripts that wrote once each, one behind the other, are logged and executed like any run of writes.
 
 The reply of a blind write (`Command.blind_argc`) is known beforehand. So the trial executes it only when something
-looks at the keyspace afterwards, and those at its end neither need to be done nor to be undone.
+looks at the keyspace afterwards; blind writes at the end of a trial are neither done nor undone.
 
-What a script takes is known only afterwards, too. So the trial counts the time of each owner, and the node may take
+How long a script takes is known only afterwards, too. So the trial counts the time of each owner, and the node may take
 the later calls of one whose turn is over out of the batch (`node.turns`).
 
 A node that stops may end a script that takes long. Then nothing is executed of its batch: a script is done whole, as
@@ -81,7 +81,7 @@ class Surroundings(Protocol):
 
 
 class TrialContext(Context):
-    """The context of writes on trial, which knows whether lots were drawn."""
+    """The context of writes on trial, which counts how often they draw random numbers."""
 
     __slots__ = ("draws",)
 
@@ -111,7 +111,7 @@ class _TriedRun(msgspec.Struct):
 
 
 class Trial:
-    """Executes scripts on trial; what their handlers have as context."""
+    """Executes scripts on trial; it is also the context that their handlers get."""
 
     def __init__(self, earnest: Executor, table: CommandTable, monotonic_ns: Callable[[], int], reads: Random) -> None:
         """`earnest` executes what is committed; `reads` is what reads draw from."""
@@ -226,8 +226,8 @@ class Trial:
         return run.effects, replies
 
     def _charge(self, owner: object, batch: Batch, item: int, position: int) -> None:
-        """Charge the last millisecond or so to the owner of the call that has just ended, before a position of an item.
-        To find the owner of each call would take longer than most do."""
+        """Charge the last millisecond or so to the owner of the call that has just ended; `item` and `position` name
+        the next call. To find the owner of each call would take longer than most calls do."""
         spent_ns = self._spent_ns.pop(owner, 0) + self._uncharged_ns
         self._uncharged_ns = 0
         if not self.surroundings.end_turn(owner, spent_ns, partial(batch.take_out, owner, item, position)):
@@ -249,8 +249,8 @@ class Trial:
         return replies
 
     def begin_call(self, position: int) -> None:
-        """A call of a run has ended, and another begins. A bulk form says this before a call other than its first one
-        does anything here; `position` is that among the calls which it was given."""
+        """End one call of a run, and begin another. A bulk form calls this before any call but its first uses the
+        trial; `position` is that call's place among the calls that the bulk form was given."""
         run = self._run
         if run.waiters:
             self.catch_up()
@@ -262,8 +262,8 @@ class Trial:
         run.effects.append(self._effects)
 
     def on_last_call(self, began_ns: int) -> None:
-        """A bulk form says when the last call began that it has executed. It begins none when it has taken `RUN_NS`,
-        so no earlier one was slow."""
+        """A bulk form reports when its last call began. It begins no call once it has run for `RUN_NS`, so no earlier
+        call was slow."""
         self._run.started_ns = began_ns
 
     def _tell_slow(self, owner: object, command: Command, argv: list[bytes], took_ns: int) -> None:
@@ -311,7 +311,7 @@ class Trial:
         return effects
 
     def _note_uses(self, command: Command, argvs: list[list[bytes]], database: int) -> None:
-        """The keys that scripts were given are used: what they only read is in no entry."""
+        """Record the keys that scripts were given as used: no entry shows the keys that they only read."""
         if self._earnest.uses is not None:
             context = self._executor.read_context
             context.select(database)
@@ -320,7 +320,7 @@ class Trial:
     # In earnest.
 
     def _repeat(self, parts: list[Part], replies: list[Reply]) -> list[Reply]:
-        """Execute the effects of scripts, which nobody has sent; the replies of the scripts."""
+        """Execute the effects of scripts in earnest, on no client's behalf; return the replies of the scripts."""
         earnest = self._earnest
         for effects, is_run in parts:
             if is_run:
@@ -350,7 +350,7 @@ class Trial:
 
     @property
     def time_ms(self) -> int:
-        """The time of the entry, in which nothing passes."""
+        """The time of the entry; it stands still while a script runs."""
         return self._context.now_ms
 
     @property
@@ -367,7 +367,7 @@ class Trial:
         self.database = parse.database_number(number, self.keyspace.limit)
 
     def record(self, argv: list[bytes]) -> None:
-        """Execute one of the log's own words, and log it with what the script writes."""
+        """Execute an internal command (REDRAFT SCRIPT, for example), and log it with what the script writes."""
         self.catch_up()
         command = self.table.lookup_logged(argv)
         reply = self._executor.write(None, command, [argv], self.database)[0]
@@ -382,7 +382,7 @@ class Trial:
             return self._executor.failed(command, argv, error)
 
     def put_off(self, command: Command, argv: list[bytes]) -> None:
-        """Have a command of the node executed when the script's writes are: it tells of them."""
+        """Put off a command of the node (PUBLISH) until the script's writes are committed: it may announce them."""
         self._effects.append(Effect(command, argv, self.database))
 
     def read(self, command: Command, argv: list[bytes]) -> Reply:
@@ -424,8 +424,8 @@ class Trial:
         return OK
 
     def write_each_blindly(self, command: Command, argvs: list[list[bytes]]) -> None:
-        """The call that has just begun makes the last of some blind writes; each other one is all that a call before it
-        has done."""
+        """Record one blind write for each of several consecutive calls. The last belongs to the call that has just
+        begun; each of the others is all that an earlier call has done."""
         database = self.database
         effects = [Effect(command, argv, database, ENCODED_OK) for argv in argvs]
         self._blind += effects

@@ -12,7 +12,7 @@ from redraft.keyspace.uses import KeyspaceUses
 
 
 def note(uses: KeyspaceUses, context: Context, command: Command, argvs: list[list[bytes]]) -> None:
-    """Commands were executed in a context."""
+    """Record in `uses` the keys of commands that were just executed in `context`."""
     if LOOKS_ONLY in command.traits:
         return
     if command.first_key == command.last_key == 1 and command.find_keys is None:

@@ -46,7 +46,7 @@ class Witness:
         self._keyspace.stop_observing(self)
 
     def maybe_handler(self, command: Command) -> Handler | None:
-        """A command's handler under the eyes of the witness; None where there is nothing to see."""
+        """A command's handler, wrapped so that it reports events; None where there are none to report."""
         found = self._handlers.get(command)
         if found is None:
             found = self._handlers[command] = self._seen(command)
@@ -116,7 +116,7 @@ class Witness:
 
 
 def _tell(command: Command, call: Call) -> None:
-    """Tell the events of a call. What fails here is of this node alone: it may not change what the command answers."""
+    """Tell the events of a call. A failure here is this node's alone, so it must not change the command's reply."""
     try:
         tell(command.events, call)
     except Exception:
