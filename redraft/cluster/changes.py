@@ -21,7 +21,7 @@ class Found(msgspec.Struct, frozen=True, array_like=True, tag="found"):
 
 
 class Announce(msgspec.Struct, frozen=True, array_like=True, tag="announce"):
-    """A node says where it is, which incarnation, and what its version knows."""
+    """A node announces its address, its incarnation, the feature level that its version knows, and its zone."""
 
     node: NodeId
     address: str
@@ -52,7 +52,7 @@ class Left(msgspec.Struct, frozen=True, array_like=True, tag="left"):
     group: GroupId
     node: NodeId
     placed: int = 0
-    """The shard's `placed` as the asker knows it. It may ask again when the node was given the shard anew."""
+    """The shard's `placed` as the proposer knows it, so that a repeated proposal does not affect a later placement."""
 
 
 class Place(msgspec.Struct, frozen=True, array_like=True, tag="place"):

@@ -125,8 +125,8 @@ class ConfigGroup:
         return Decided(proposal)
 
     def being_dropped(self) -> tuple[NodeId, ...]:
-        """The nodes that entries which are not applied yet strike out of the table. Whether these are ever committed or
-        not, such a node votes nowhere any more: a leader proposes that only then."""
+        """The nodes that unapplied entries drop from the table. Even if such an entry is never committed, its node
+        votes in no group any more: a leader proposes a `Drop` only then."""
         if not self.table.leaving():
             return ()
         changes = [decode_proposal(each.data).change for each in self.raft.unapplied() if each.kind is EntryKind.NORMAL]

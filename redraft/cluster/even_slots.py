@@ -49,7 +49,7 @@ def plan(owned: Mapping[GroupId, SlotRanges], keys: Mapping[int, int], *, by_slo
             break
         given = _give(slots[source], slots[to], weights, min(loads[source] - share, share - loads[to]), near)
         moved = sum(weights.get(slot, 0) for slot in given)
-        if not moved:  # a slot has more than a share: the others divide what is left
+        if not moved:  # one slot alone has more than a share: the others divide what is left
             del loads[source]
             continue
         loads[source] -= moved

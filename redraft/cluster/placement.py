@@ -18,9 +18,9 @@ from redraft.raft.messages import OUTSIDE, ConfState
 
 
 def first_members(node: NodeId, founders: Collection[NodeId], group: GroupId, shards: int, copies: int) -> ConfState:
-    """What a node's log of a group begins with, in a cluster of so many shards: the members of the first day. Where a
-    shard is not on every node (`copies`) those that do not hold it then, or join later, are outside. (A node that
-    founds the cluster alone knows of no founders, and needs to be told of none.)"""
+    """The configuration that a node's log of a group begins with: the members at the cluster's founding. Where a shard
+    is not on every node (`copies`), nodes that do not hold it then, or join later, are outside. (A node that founds
+    the cluster alone has no `founders`, and gets the empty configuration.)"""
     if not founders:
         return ConfState()
     if group == CONFIG_GROUP or not copies:
@@ -47,7 +47,7 @@ def next_step(
 
     `wanted` are the nodes that shall be members, those of `leaving` (each with its successor) among them or
     not; `caught_up` those that have nearly all of the log and answer. No member waits for a successor that is
-    `helpless`: such a node cannot vote before a voter is back that may never be, and that one may have to leave next.
+    `helpless`: such a node cannot vote until an absent voter is back, which may never come, and may have to leave next.
     """
     if conf.outgoing:
         return None
@@ -65,7 +65,7 @@ def next_step(
         if not heirs and ready:
             # The first other voter: it can be handed over to afterwards.
             return ConfChange((MemberChange(ChangeKind.ADD_VOTER, ready[0]),))
-    # One node votes more in a step, or a successor in the place of the one that goes.
+    # A step adds one voter; if that is a successor, it also removes the member that it replaces.
     if ready:
         node = ready[0]
         changes = [MemberChange(ChangeKind.ADD_VOTER, node)]

@@ -38,7 +38,7 @@ def next_place(table: Table, gone: Collection[NodeId] = (), silent: Collection[N
 def _with_gone(
     table: Table, group: GroupId, replicas: tuple[NodeId, ...], gone: Collection[NodeId]
 ) -> tuple[NodeId, ...]:
-    """The nodes of a shard, with those of its own that are gone and cannot be replaced yet."""
+    """`replicas`, together with those of the shard's present nodes that are `gone` and cannot be replaced yet."""
     staying = [node for node, record in table.nodes.items() if not record.leaving]
     kept = [node for node in table.shards[group].replicas if node in gone and node in staying]
     return tuple(sorted((*replicas, *kept[: max(0, min(table.copies, len(staying)) - len(replicas))])))

@@ -59,10 +59,10 @@ class ShardRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Recovery(IntEnum):
-    """How far a cluster is that was made of a survivor (`node.settling`)."""
+    """How far the recovery of a cluster from a survivor has come (`node.settling`)."""
 
     NONE = 0
     BEGUN = 1
     """Its shards' logs may not agree on who owns which slots."""
     DECIDED = 2
-    """The table says it, and the shards are being told."""
+    """The table says who owns which slots, and the shards are being told."""

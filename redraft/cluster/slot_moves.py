@@ -43,13 +43,13 @@ class MoveSlots(msgspec.Struct, frozen=True, array_like=True, tag="move"):
 
 
 class SplitShard(msgspec.Struct, frozen=True, array_like=True, tag="split"):
-    """Slots of a shard are to be other shards', which are made for them, or have no slots."""
+    """Slots of a shard are to go to other shards: to those that have no slots, or else to new ones."""
 
     group: GroupId
     parts: tuple[SlotRanges, ...]
     """What each of the others gets."""
     last_move: int
-    """The highest number that any move had when this was asked for: to ask twice does not divide it twice."""
+    """The highest number that any move had when this was asked for, so that asking twice splits the shard once."""
 
 
 class CancelMove(msgspec.Struct, frozen=True, array_like=True, tag="cancel"):
@@ -79,7 +79,7 @@ class EndMove(msgspec.Struct, frozen=True, array_like=True, tag="end"):
     is_done: bool
     """Whether the slots are the other shard's now; else all is as it was."""
     keys: int = 0
-    """How many were brought, those twice that were changed meanwhile."""
+    """How many keys were copied; a key that was copied again after a change counts again."""
     size_bytes: int = 0
     pause_us: int = 0
     """How long commands for these slots have waited."""
@@ -97,7 +97,7 @@ class EndedMove(msgspec.Struct, frozen=True, array_like=True):
 
 
 HAVE_BEGUN = "slots have begun to move meanwhile: look again, and say it again"
-"""What is said to who would divide a shard, and knows of no such move."""
+"""The refusal of a split whose `last_move` is out of date."""
 Moves = Mapping[int, SlotMove]
 """The moves under way, by their numbers."""
 
@@ -144,7 +144,7 @@ def idle(moves: Moves, owned: Mapping[GroupId, SlotRanges]) -> list[GroupId]:
 
 
 def active(moves: Moves) -> list[int]:
-    """The moves that may be carried out now: those before which there is none of the same shards."""
+    """The moves that may be carried out now: those that have no shard in common with an earlier move."""
     busy: set[GroupId] = set()
     found = []
     for number, move in sorted(moves.items()):

@@ -5,10 +5,10 @@ The goals, in order of priority:
 
 1. each shard has as many replicas as the table says, or as there are nodes that can hold one;
 2. they are in different zones, as far as there are any;
-3. all nodes hold as many, but for one more or less;
-4. as little moves as that takes: of two nodes one replica goes from the fuller to the emptier, and never back.
+3. all nodes hold the same number of replicas, give or take one;
+4. as few replicas move as that takes: a replica goes from a fuller node to an emptier one, and never back.
 
-A replica is moved by a step that names the shard's new nodes (`table.Place`); the shard's leader brings the group in
+A replica is moved by a step that names the shard's new nodes (`changes.Place`); the shard's leader brings the group in
 line (`placement.next_step_of_shard`). Leaders are spread as well: each shard has a *home*, one of its nodes, and no
 node is the home of two shards more than another to which it could give one.
 """
@@ -78,7 +78,7 @@ class Spreading:
             self._loads[node] += 1
 
     def fill(self, group: GroupId) -> None:
-        """Have a shard have as many replicas as it should."""
+        """Add or remove replicas of a shard until it has as many as it should."""
         replicas = self._shards[group]
         while len(replicas) < self._copies:
             others = [node for node in self._able if self._may_hold(group, node)]
@@ -99,7 +99,7 @@ class Spreading:
             self._loads[node] -= 1
 
     def improve(self) -> GroupId | None:
-        """Move one replica so that things are better; the shard that it is of, or None when nothing is better."""
+        """Move one replica to spread zones or load better; return its shard, or None if no move would do that."""
         for group, replicas in self._shards.items():
             for old in sorted(replicas):
                 if not self._shares_zone(replicas, old):
@@ -161,8 +161,8 @@ def homes(shards: Mapping[GroupId, Record], able: Collection[NodeId]) -> dict[Gr
 def _path_to_less(
     found: Mapping[GroupId, NodeId], may_lead: Mapping[GroupId, list[NodeId]], loads: Counter[NodeId]
 ) -> list[tuple[GroupId, NodeId]] | None:
-    """Shards that each give their home to another of their nodes, so that of the first and the last of these nodes the
-    fuller has one less and the emptier one more; None where no such row makes it better."""
+    """A chain of shards, each with its new home, by which a node is the home of one shard less, and a node with at
+    least two fewer is the home of one more; None if there is no such chain."""
     for start in sorted(loads, key=lambda node: (-loads[node], node)):
         came: dict[NodeId, tuple[GroupId, NodeId]] = {}
         queue = deque([start])

@@ -9,9 +9,9 @@ A node's *incarnation* is drawn when its directory is made. A node that comes ba
 lost its data, and with it promises that others count on: nobody listens to it any more.
 
 A cluster has so many *copies* of each shard (`Table.copies`), or one on every node. Where there are fewer than nodes, a
-shard's record says who shall hold it, and whom that leaves behind: those who are still to be taken out of its group,
-and those who were taken out and have its data still. Those lose it, so only a node that has deleted it can be given the
-shard again.
+shard's record says who shall hold it, and who held it before: nodes that are still to be taken out of its group, and
+nodes that were taken out and still have its data. These are about to delete the data, so a node can be given the shard
+again only when it has done so.
 
 Invariants (`check`): versions go up by one; a node's id is never given twice; every replica is on a node of the table;
 at most one node is leaving; nobody holds a shard and has left it; the feature level never falls, and all nodes have
@@ -200,7 +200,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         return self._next(nodes, self._drained(change, nodes) if self.copies else None)
 
     def _drained(self, change: Retire, nodes: dict[NodeId, NodeRecord]) -> dict[GroupId, ShardRecord]:
-        """The shards once others hold what a node has that is to leave."""
+        """The records of all shards, with the replicas of a leaving node given to other nodes."""
         able = {node: record.zone for node, record in nodes.items() if not record.leaving}
         spreading = self.spreading(able)
         shards = {}
@@ -248,7 +248,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         if shard is not None and change.node in shard.leaving:
             if change.placed != shard.placed:
                 return self
-            goes = self.nodes[change.node].leaving  # and all that it has with it
+            goes = self.nodes[change.node].leaving  # it leaves the cluster, so nobody waits for it to delete data
             left = shard.left if goes else tuple(sorted((*shard.left, change.node)))
             leaving = _without(shard.leaving, change.node)
             return self._with(change.group, structs.replace(shard, leaving=leaving, left=left))

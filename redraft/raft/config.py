@@ -22,22 +22,22 @@ class RaftConfig(msgspec.Struct, frozen=True):
     drift_ms: int = 0
     """By how much two members' clocks may drift apart within an election's time."""
     max_append_bytes: int = 256 << 10
-    """Entries in one message, but at least one entry. Small ones, read from disk, take 6 µs each to read and encode."""
+    """The bytes of entries in one message, but at least one entry. A small entry takes 6 µs to read and encode."""
     max_inflight_appends: int = 64
     """Messages with entries to one follower that are not answered yet."""
     max_inflight_bytes: int = 16 << 20
     max_promotion_lag: int = 4096
     """A learner may become a voter when it lacks no more entries than this,"""
     max_promotion_bytes: int = 4 << 20
-    """and no more bytes of them; or just one."""
+    """and no more bytes of them than this (a single entry may be larger)."""
     max_entry_bytes: int = 1 << 30
     max_uncommitted_bytes: int = 64 << 20
     max_committed_bytes_per_ready: int = 1 << 20
-    """To be applied at once, but at least one entry: a few tens of milliseconds' work."""
+    """How much one Ready hands out to be applied, but at least one entry: a few tens of milliseconds' work."""
 
     def idle_heartbeat_ticks(self, promise_ms: int, drift_ms: int) -> int:
         """The ticks between an idle leader's heartbeats to a follower that promises `promise_ms`: twice within a lease,
-        so that this is always in force, and three times before anybody stands for election, which is a tick after a
+        so that the lease never ends, and three times before anybody stands for election, which is a tick after a
         promise at the earliest."""
         if not self.tick_ms:
             return 1

@@ -47,7 +47,7 @@ class Following:
         self.matched = Index(0)
         """The index up to which this log is known to match that of this term's leader."""
         self.snapshot: SnapshotMeta | None = None
-        """One that was accepted, until a Ready hands it out."""
+        """The snapshot that was accepted, until a Ready hands it out."""
 
     def on_append(self, message: Append) -> AppendReply:
         """Entries have come, or the question whether earlier ones did; the answer. Raises DivergedError."""
@@ -65,14 +65,14 @@ class Following:
             self._on_matched(last)
             return self._acknowledge(message, last)
         if message.prev_index < log.committed:
-            # All of it was let go here, so the leader must compare.
+            # These entries were compacted here, so it is the leader that must compare.
             return self._acknowledge(message, log.committed)
         hint_index, hint_term = log.possible_match(message.prev_index, message.prev_term)
         reply = self._reply(message, message.prev_index, Term(0))
         return structs.replace(reply, rejected=True, hint_index=hint_index, hint_term=hint_term)
 
     def follow_confs(self, entries: list[Entry]) -> None:
-        """Entries stand in the log that may change the members."""
+        """Take over the membership changes among entries that stand in the log."""
         for entry in entries:
             if entry.kind is EntryKind.CHANGE:
                 self._confs.append(entry.index, decode_change(entry.data))

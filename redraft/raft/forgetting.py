@@ -5,14 +5,14 @@ that it acknowledged. A member that has lost some of that is *forgetful*. That i
 remember its promises (`node.memory`), or when its leader tells it that an entry is committed which it has
 acknowledged and does not have; or it drops entries itself that it cannot read (`node.log_damage`). Then:
 
-1. It gives no vote, asks for none, and leads no more. Whoever knows of it counts none of its acknowledgements, and
-   begins anew to find out what it has (its old match is not true any more); before it has said that it knows of it
-   itself, none of its votes either.
+1. It gives no vote, asks for none, and leads no more. A member that knows of it counts none of its acknowledgements,
+   and probes its log anew (its old match is not true any more). Nor does that member count its votes, until the
+   forgetful one has said that it knows that it has forgotten.
 2. It takes entries as a learner would.
-3. When every other voter that can be known has told it, in this life, how far its term and log go (each has heard of
-   this life before it tells), it *recollects*: it enters the highest of those terms, in which it may have voted for
-   anybody and votes for nobody, and from then on votes only for those whose log is as good as the best of those logs,
-   its *floor*; whatever its own is, of which nobody knows how it came about.
+3. When every other voter that can be known has told it how far its term and log go, in this *life* (since it last
+   started; each voter has heard of this life before it tells), it *recollects*. It enters the highest of those terms,
+   in which it may have voted for anybody and so votes for nobody. From then on it votes only for a log as good as the
+   best of those logs, its *floor*. Its own log does not count, since nobody knows how that came about.
 4. When its leader's entries have brought its log to the floor, and are durable here, it is *whole*: an ordinary
    member.
 
@@ -32,9 +32,9 @@ than a majority (else see below). So M has a member s that remembers e.
   forgotten vote were heard, so the forgetful one is in that term before it counts.
 
 Where forgetful members are a majority of the voters (while members change, of both halves: else one of the other half
-remembers e), nobody may be left who does. Then those go on who are there, after some patience with the others: the
-floor is the best log among those heard, and whoever has it may stand. What that log lacks is lost, and it is said
-(`node.memory`).
+remembers e), perhaps nobody remembers e. Then the members that are there go on, after waiting a while for the others:
+the floor is the best log among those heard, and whoever has it may stand. What that log lacks is lost, and the loss is
+reported (`node.memory`).
 
 Members come and go meanwhile. A member that was taken out lets go of its log, and keeps how far that went and who voted
 then, which it tells: else nobody might name a voter that came later. And if it is let in again by an older snapshot, by
@@ -63,7 +63,7 @@ class Forgetting:
         self.may_stand = False
         """Whether this member may be a candidate although it is forgetful."""
         self.distrusted: dict[NodeId, bool] = {}
-        """Other members that are forgetful: whether each is known to know it."""
+        """The other members that are forgetful; True for each that has said that it is aware of it."""
         self.promises: dict[NodeId, Position] = {}
         """The most that each member is known to have promised."""
 

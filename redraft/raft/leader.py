@@ -99,8 +99,8 @@ class Leader:
         self._append(b"", EntryKind.NOOP)
 
     def reconfigure(self, config: RaftConfig) -> None:
-        """Go by other times from now on. What was promised is promised; but if clocks may drift further apart than was
-        thought, leases come back with the next round."""
+        """Use other timeouts from now on. Promises that were given hold; but if clocks may drift further apart than was
+        thought, the lease is revoked until the next round is answered."""
         before, self._config = self._config, config
         if config.drift_ms > before.drift_ms:
             self._revoke_leases()
@@ -213,7 +213,7 @@ class Leader:
     # Sending.
 
     def has_output(self) -> bool:
-        """Whether `replicate` would find anything, or has."""
+        """Whether `replicate` has anything to send, or output waits for the next Ready."""
         return self._to_send or bool(self.out or self.reads or self.wanting_snapshot)
 
     def replicate(self, *, tells_commit: bool = False) -> None:
@@ -226,7 +226,7 @@ class Leader:
         for member, progress in self.followers.items():
             while progress.next <= last_index and not progress.paused(self._config):
                 if progress.in_flight() and progress.next < self._log.held_from:
-                    # Reading a whole window from disk at once would hold up everybody; its next answer goes on.
+                    # Reading a whole window from disk at once would hold up everybody; go on at its next answer.
                     break
                 self._send(member, progress)
             # While entries are on their way, what follows them tells of the commit index soon enough.
@@ -310,12 +310,12 @@ class Leader:
         return True
 
     def skip_ticks(self, ticks: int) -> None:
-        """So many ticks have passed before the next one that is taken."""
+        """Count ticks in which nothing was due, and for which `tick` was not called."""
         self._ticks += ticks
         self._quorum_ticks += ticks
 
     def ticks_to_due(self) -> int:
-        """Which tick from now on is the next that must be taken, if nothing happens before."""
+        """In how many ticks `tick` must be called next, if nothing happens before."""
         if not self.is_idle():
             return 1
         config = self._config
@@ -356,12 +356,12 @@ class Leader:
         return 0 < message.round < self._rounds.newest
 
     def wake(self, now_ms: int) -> None:
-        """Go on: a majority has an election's time from now on to be heard."""
+        """End the rest: a majority has one election timeout from now on to answer."""
         self._ticks = self._quorum_ticks = 0
         self.heartbeat(now_ms)
 
     def hear_pulse(self, member: NodeId) -> None:
-        """A follower lives: it counts as heard of, and has answered nothing."""
+        """A follower's pulse has come: it counts for the check of the quorum, but as no answer to any round."""
         if member in self.followers:
             self.followers[member].active = True
 
@@ -387,7 +387,7 @@ class Leader:
                     self.wanting_snapshot.append(message.sender)
                 return
             if progress.snapshot is not None and progress.snapshot.index == message.index:
-                # It has lost the one that it was brought: another took its place there, from one that led before.
+                # The follower has lost this snapshot: one from an earlier leader took its place there.
                 progress.wait_for_snapshot()
                 self.wanting_snapshot.append(message.sender)
                 return
@@ -448,13 +448,13 @@ class Leader:
         progress.awaiting = False
         if progress.state is ProgressState.REPLICATE and progress.match < self._log.last_index:
             if progress.next > self._log.last_index or progress.in_flight():
-                # Its refusal of nothing behind them tells that they were lost.
+                # If the entries were lost, the follower refuses an empty Append that follows them.
                 self._send(sender, progress, empty=True)
         elif progress.state is ProgressState.PROBE:
-            # The entries that it was sent may be on their way still, and be large: where they belong is asked alone.
+            # The entries that it was sent may be large, and still on their way: probe without sending them again.
             self._send(sender, progress, empty=True)
         elif progress.snapshot is not None:
-            # It has not said that it has it. Who has, says so again.
+            # The follower has not acknowledged the snapshot. If it has installed it, it acknowledges it again.
             self.send_snapshot(sender, progress.snapshot)
         elif progress.state is ProgressState.SNAPSHOT:
             # It was asked for already; but the driver may just have brought one that an earlier leadership wanted.
@@ -486,7 +486,7 @@ class Leader:
     # Reads.
 
     def read_index(self, contexts: Iterable[int], now_ms: int) -> None:
-        """Ask that reads be found in `reads` with the index that they must wait for."""
+        """Find the index that these reads must wait for; they appear in `reads` with it, now or later."""
         if self._log.committed < self.first_index:
             self._early_reads += contexts
         elif self.has_lease(now_ms):

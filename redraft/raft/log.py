@@ -28,8 +28,8 @@ class Repair(Protocol):
     """Whom a store of durable logs tells that it is damaged; the node floor implements it."""
 
     def on_damaged(self, reason: str, gaps: Mapping[GroupId, Gap]) -> Mapping[GroupId, Position]:
-        """The store goes on with a copy that has `gaps`, and that no start would find. Return the entries behind which
-        logs shall begin; the rest of the gaps is unreadable until it is dropped."""
+        """The store goes on with a copy that has `gaps`, and that a restart would not find. Return for each log the
+        entry after which it shall begin; the rest of the gaps is unreadable until it is dropped."""
 
     def on_replaced(self) -> None:
         """The copy has no gap any more, and has taken the place of the damaged store."""
@@ -51,7 +51,7 @@ class LogStorage(Protocol):
         """Entries from here on are in memory: `entries` does not read the disk for them."""
 
     def term(self, index: Index) -> Term:
-        """An entry's term; damage never costs that of an unapplied one. Raises CompactedError, UnavailableError."""
+        """An entry's term; that of an unapplied entry survives damage. Raises CompactedError, UnavailableError."""
 
     def entries(self, low: Index, high: Index, max_bytes: int) -> list[Entry]:
         """Entries [low, high), at least one, about `max_bytes` at most. Raises CompactedError, UnreadableError."""
@@ -226,8 +226,8 @@ class Log:
         return fresh
 
     def stable_to(self, index: Index, epoch: int | None = None) -> None:
-        """Entries up to `index` are durable, if none was replaced since they were handed out: then what replaced
-        them is handed out later, and becomes durable after them."""
+        """Entries up to `index` are durable. This is ignored if any entry was replaced since they were handed out in
+        `epoch`: the new entries are handed out later, and become durable after them."""
         if epoch is not None and epoch != self.epoch:
             return
         self._unstable = [entry for entry in self._unstable if entry.index > index]

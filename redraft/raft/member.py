@@ -17,7 +17,7 @@ promised.
 Time. `tick` counts; a driver that was paused must not make up for ticks that it missed, or members would stop
 believing in a leader whose messages wait to be read. Ticks in which nothing is due may be counted together, before the
 next message is handed in (`skip_ticks`). Leases go by monotonic milliseconds, which are handed in with each
-question of them: the driver looks at its clock *after* it has read the requests that it asks for, never before.
+question about a lease: the driver looks at its clock *after* it has read the requests in question, never before.
 
 Invariants (`check`): the commit index never goes back, unless damage has cost entries (`drop_entries`); only durable
 entries are applied, once and in order; a term's vote is durable before it counts.
@@ -71,8 +71,8 @@ from redraft.raft.ready import Ready
 from redraft.raft.status import Role, Status
 
 FIRST_TICKS, OTHERS_TICKS = 2, 4
-"""A known successor stands for election so long after the promises to a lost leader have run out, and others so much
-later than they would."""
+"""A known successor stands for election `FIRST_TICKS` after the promises to a lost leader have run out; the others
+wait `OTHERS_TICKS` longer than they would without a successor."""
 _NEVER = 1 << 30
 """More ticks than any node waits for."""
 _SCAN_BYTES = 1 << 20
@@ -128,8 +128,8 @@ class RaftNode:
         self._votes: dict[NodeId, bool] = {}
         self._messages: list[AnyMessage] = []
         self.had = Position()
-        """The end of the log that this member had when it was taken out of the group. A member that has not heard of
-        that counts on it still; and so may this one, by the configuration of an old snapshot, when it is back."""
+        """The end of the log that this member had when it was taken out of the group. Members that have not heard of
+        the removal still count on that log; so may this one when it is back, by an old snapshot's configuration."""
         self.is_told_out = False
         """Whether a leader has said that this is no member, and none has sent it anything since."""
         self.rests = False
@@ -179,7 +179,7 @@ class RaftNode:
         try:
             return [each for each in self._log.entries(first, max_bytes) if each.index < end] if first < end else []
         except UnreadableError:
-            return []  # a leader will bring it again
+            return []  # a leader will send the damaged entry again
 
     def committed_before(self, first: Index) -> Position:
         """The last committed entry before one; the term is 0 where it was let go."""
@@ -233,8 +233,8 @@ class RaftNode:
             self._promise.tick(ticks)
 
     def ticks_to_due(self) -> int:
-        """Which tick from now on is the next that must be taken, if nothing happens before: the first, unless the group
-        is idle and its leader known. A leader is heard with those that are taken only."""
+        """In how many ticks `tick` must be called next, if nothing happens before: 1, unless the group is idle and its
+        leader known. A leader sends heartbeats only in `tick`, never in `skip_ticks`."""
         if self.conf.is_unknown and not self.has_ready():
             return _NEVER
         if self.forgetful or self.waits_for_forgetful() or self.conf.outgoing or self.has_ready():
@@ -245,7 +245,7 @@ class RaftNode:
 
     def _patience_ticks(self) -> int:
         """After how many ticks without a leader this member stands for election."""
-        # Without pre-vote each candidate has the others begin to wait anew, also one that cannot win.
+        # Without pre-vote every candidate, even one that cannot win, restarts the election timers of the others.
         hesitates = self.hesitates and self._config.pre_vote
         patience_ticks = self._timeout_ticks
         if self.successor != NO_NODE:
@@ -272,7 +272,7 @@ class RaftNode:
         return self.rests
 
     def has_heard(self, message: Heartbeat | HeartbeatReply) -> bool:
-        """Whether a message to a leader at rest answers what was said before that, and changes nothing."""
+        """Whether a message to a resting leader only answers a heartbeat from before the rest, and changes nothing."""
         return self.leader is not None and isinstance(message, HeartbeatReply) and self.leader.is_late(message)
 
     def wake(self, now_ms: int, ticks: int, silent_ticks: int = 0) -> None:
@@ -291,7 +291,7 @@ class RaftNode:
             self._answer(HeartbeatReply(self._config.id, self.leader_id, self.term, 0))
 
     def reconfigure(self, config: RaftConfig) -> None:
-        """Go by other times from now on. What was promised by the earlier ones is kept."""
+        """Use other timeouts from now on. What was promised under the earlier ones is kept."""
         before, self._config = self._config, config
         self._following.config = config
         if before.tick_ms and config.tick_ms:
@@ -302,7 +302,7 @@ class RaftNode:
 
     def begin_anew(self) -> None:
         """The member was taken out of the group, and its log begins anew, with nothing. What it has promised holds, and
-        if it has forgotten some of that, it has when it is let in again."""
+        if it is forgetful, it still is when it is let in again."""
         on_asked, had, forgetting, leader_id = self.on_asked, self.had, self._forgetting, self.leader_id
         RaftNode.__init__(self, self._config, self._storage, Index(0), None, self._random)
         self.on_asked, self.had, self.leader_id = on_asked, had, leader_id
@@ -311,7 +311,7 @@ class RaftNode:
             self.forget()
 
     def knows_from_outside(self, leader: NodeId, term: Term) -> bool:
-        """Whether this member has nothing of the group, and knows that this is its leader."""
+        """Whether this member is outside the group, and already knows that `leader` leads it in `term`."""
         return self.conf.is_unknown and (self.leader_id, self.term) == (leader, term)
 
     def hear_of_leader(self, leader: NodeId, term: Term) -> None:
@@ -324,7 +324,7 @@ class RaftNode:
             self.is_told_out = True
 
     def hear_pulse(self, member: NodeId, term: Term, leader: NodeId) -> None:
-        """A member lives and is excused for saying nothing; in `term` it believes in `leader`, maybe itself."""
+        """A member's pulse excuses its silence; in `term` it takes `leader` for the leader, which may be itself."""
         if term != self.term:
             return
         if self.leader is not None:
@@ -395,7 +395,7 @@ class RaftNode:
         return self._following.snapshot is not None
 
     def has_lease(self, now_ms: int) -> bool:
-        """Whether what came in before `now_ms` may be read here, from what is applied once that is all committed."""
+        """Whether reads that came in before `now_ms` may be answered here, once all that is committed is applied."""
         return self.leader is not None and self.leader.has_lease(now_ms)
 
     def transfer_leader(self, to: NodeId) -> None:
@@ -408,7 +408,7 @@ class RaftNode:
             self.leader.send_snapshot(to, meta)
 
     def lacks_snapshot(self, message: InstallSnapshot) -> None:
-        """The snapshot that this member is to install is not here any more. Its leader hears that, and no promise."""
+        """The snapshot that this member is to install is not here any more. Refuse it, and promise nothing."""
         if message.term == self.term:
             index = message.meta.index
             self._answer(AppendReply(self._config.id, message.sender, self.term, index, round=0, rejected=True))
@@ -692,7 +692,7 @@ class RaftNode:
             self._following.matched = Index(0)
             self._vote = NO_NODE
             self._promise.begin_term()
-            # What an earlier leader was to be told that this member has, the next may cut off before it is durable.
+            # The next leader may cut off entries before they are durable: do not acknowledge them to an earlier one.
             self._drop_acknowledgements()
         self.role = Role.FOLLOWER
         self.leader = None
@@ -739,8 +739,8 @@ class RaftNode:
         self._answer(VoteReply(self._config.id, message.sender, term, granted, message.pre))
 
     def _is_good_log(self, message: Vote) -> bool:
-        """Whether a candidate's log is good enough to lead: as this one (paper, section 5.4.1) and the one that this
-        member had before, or, if it has forgotten what its own should be, as those that it was told of."""
+        """Whether a candidate's log is at least as up to date as this one (paper, section 5.4.1), and as the one that
+        this member had before it was taken out. A forgetful member compares with its floor instead of its own log."""
         end = Position(message.last_term, message.last_index)
         if end < self.had:
             return False

@@ -11,7 +11,7 @@ from redraft.ids import NO_NODE, Index, NodeId, Term
 NO_HANDOVER = -1
 """The hand-over number of an election that no leader asked for."""
 NOT_TOLD = -1
-"""What a version that does not tell how long it promises says of that."""
+"""The `promise_ms` of a reply that does not report it, as those of older versions."""
 
 
 class EntryKind(enum.IntEnum):
@@ -79,9 +79,9 @@ class ConfState(msgspec.Struct, frozen=True, array_like=True):
 
 
 OUTSIDE = ConfState(is_unknown=True)
-"""What the log of a member begins with that has nothing: it never was of the group, or was taken out and has let go of
-all. It votes for nobody and takes a snapshot only, since only that tells it who is in the group. (A log that began with
-the group's first members might take itself for one of them, and with others of them, as empty, for a majority.)"""
+"""The first configuration of a member that has nothing: it never was in the group, or was taken out and has deleted its
+data. It votes for nobody and takes a snapshot only, since only that tells it who is in the group. (If it began with the
+group's first members, it might take itself for one of them, and form a majority with others that are as empty.)"""
 
 
 class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True):

@@ -49,9 +49,9 @@ class Progress:
         self.round = 0
         """The newest heartbeat round that it answered."""
         self.promise_ms, self.drift_ms = NOT_TOLD, 0
-        """What it said with that answer of its settings."""
+        """The length of its promise, and the clock drift that it allows for, as that answer reported them."""
         self.held_until_ms = -1
-        """Until when it votes for nobody else, by the leader's clock; -1 if that is not known of any time."""
+        """Until when it votes for nobody else, by the leader's clock; -1 if no such promise is known."""
         self.commit_sent = Index(0)
         """The commit index that it was told."""
         self.snapshot: SnapshotMeta | None = None
@@ -60,8 +60,8 @@ class Progress:
         self._inflight_bytes = 0
 
     def probe(self) -> None:
-        """Find out anew where the logs match: where that was being done, from where it was. (With no match known, the
-        first entry of all, which is most likely gone, would have to be asked for.)"""
+        """Find out anew where the logs match. A probe under way goes on from where it is: with no match known, a new
+        one would begin at the very first entry, which is most likely compacted."""
         if self.state is ProgressState.PROBE:
             self.awaiting = False
             return

@@ -27,12 +27,12 @@ class Promise:
         self.ticks = ticks
         """For how long this member votes for nobody else, whatever it hears of later terms meanwhile, and from whom."""
         self._no_handover_ticks = ticks
-        """For how long it takes no part in a hand-over either: it may have answered, before it started, that this one
-        was given up."""
+        """For how long it takes no part in a hand-over either: before it started, it may have answered a message which
+        said that the hand-over was given up."""
         self._given_up = 0
         """Hand-overs that this term's leader has said to have given up."""
         self.called = NO_HANDOVER
-        """The hand-over that this member is to campaign for, unless what comes with it says that it was given up."""
+        """The hand-over that this member is to campaign for, unless a later message says that it was given up."""
 
     def tick(self, ticks: int = 1) -> None:
         """Time has passed."""
@@ -55,7 +55,7 @@ class Promise:
             self.called = NO_HANDOVER
 
     def hold_on(self, ticks: int) -> None:
-        """The leader is there, though it says nothing."""
+        """Keep the promise for at least `ticks` more: the leader is alive, though it says nothing."""
         self.ticks = max(self.ticks, ticks)
 
     def prolong(self, ticks: int) -> None:
@@ -68,6 +68,6 @@ class Promise:
         self._no_handover_ticks = config.ticks_of(self._no_handover_ticks * before.tick_ms)
 
     def allows(self, handover: int, terms_ahead: int) -> bool:
-        """Whether this member may help to elect a successor in a hand-over: it has not answered the leader when that
-        was given up. (A leader of a term that was never heard of here was not answered.)"""
+        """Whether this member may help to elect a successor in a hand-over: it has answered no message which said that
+        the hand-over was given up. (It cannot have answered the leader of a term that it has never entered.)"""
         return not self._no_handover_ticks and (terms_ahead > 1 or handover >= self._given_up)

@@ -31,7 +31,7 @@ class Ready(NamedTuple):
     """One round of output."""
 
     hard_state: HardState | None
-    """What changed of term, vote and commit index; None when nothing did."""
+    """Term, vote, commit index and promise; None when they are as last made durable."""
     entries: list[Entry]
     """To be written to the log, replacing whatever has their indexes or later ones."""
     committed: list[Entry]
@@ -39,7 +39,7 @@ class Ready(NamedTuple):
     must_sync: bool
     """Whether an fsync must come before `advance`."""
     urgent: Sequence[AnyMessage] = ()
-    """A leader's messages, and questions that promise nothing."""
+    """A leader's messages: they need not wait for its own disk."""
     messages: Sequence[AnyMessage] = ()
     """Votes and acknowledgements: they tell of what must be durable first."""
     reads: Sequence[ReadState] = ()
@@ -48,7 +48,7 @@ class Ready(NamedTuple):
     wanting_snapshot: Sequence[NodeId] = ()
     """Followers that need a snapshot: the driver sends one, begun with `send_snapshot`."""
     log_epoch: int = 0
-    """Which of the log's pasts `entries` belong to; for `advance`."""
+    """`Log.epoch` when `entries` were handed out: by it `advance` sees whether they were replaced since."""
     changes_vote: bool = False
     """Whether `hard_state` has another term or vote, or a longer promise, than what is durable. A member that forgets
     what it has acknowledged loses writes; one that forgets its vote may vote twice, and a term has two leaders."""
