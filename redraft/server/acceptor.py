@@ -84,7 +84,7 @@ class Acceptor:
         self._listeners = wanted
 
     def adopt(self, sock: socket.socket, name: str) -> None:
-        """Serve one end of a pair of sockets: something in this process is a client of the node, and of no other."""
+        """Serve one end of a pair of sockets: a client within this process, which is never redirected elsewhere."""
         session = self._node.open_session(name, name, unix=True)
         session.set_authenticated(True)
         session.redirect = "proxy"
@@ -166,8 +166,8 @@ class Acceptor:
         return connection
 
     def look_after(self) -> list[Connection]:
-        """Housekeeping: cut handshakes that take too long, accept again; the connections that are too many and have
-        not shown in time to be nodes'. They are told so, and are to be closed."""
+        """Housekeeping: cut handshakes that take too long, and accept again. Return the connections beyond `maxclients`
+        that have not proved in time to be nodes; they were sent the refusal, and the caller closes them."""
         self.handshakes.cut_overdue(time.monotonic_ns())
         overdue = self._surplus.overdue()
         for connection in overdue:

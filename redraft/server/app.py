@@ -5,8 +5,8 @@ log is checked, and the image is read, with progress; the log after it is replay
 entry; then the node serves. Connections that come meanwhile wait in the listeners' backlog.
 
 Until all that is known to be committed has been replayed, nothing is written but the lock: a start that refuses what it
-finds leaves every byte as it was. What an earlier process had begun is finished before, each after what it needs was
-found whole: the installation of a snapshot, a recovery, letting go of a shard that others hold.
+finds leaves every byte as it was. The exception is work that an earlier process had begun, which is finished first,
+once its files are found whole: the installation of a snapshot, a recovery, letting go of a shard that others hold.
 
 Shut-down: what was proposed is applied and answered, the memtable is flushed (unless SHUTDOWN NOSAVE), the stores are
 closed, the lock is let go.
@@ -318,7 +318,7 @@ class App:
 
     async def _housekeep(self, node: Node, reactor: Reactor, persistence: Persistence) -> None:
         rounds = 0
-        await trio.to_thread.run_sync(int)  # What trio keeps for threads from the first on stands before the data.
+        await trio.to_thread.run_sync(int)  # Have trio allocate what it keeps for threads before data fill memory.
         while True:
             await reactor.pause(HOUSEKEEPING_SECONDS)
             rounds += 1
@@ -356,7 +356,7 @@ def _open_http(settings: Settings, certificates: Certificates) -> HttpPort | Non
 
 
 def _end_scripts(node: Node, tell: Handler, number: int, frame: FrameType | None) -> None:
-    """A signal has come. While a script runs trio hears of it only when that has ended, so one that takes long is to
+    """Handle a signal to stop. trio would hear of it only after a running script has ended, so tell a long script to
     end."""
     node.busy.stop()
     tell(number, frame)

@@ -1,7 +1,7 @@
 """The option archive-log: the node's end of it.
 
 What `redraft backup --follow` does, a process beside the node does for the whole cluster, as a client of its nodes. So
-a target that is slow, full or gone holds up nobody. There is one such process: the node has it that leads the config
+a target that is slow, full or gone holds up nobody. There is one such process, at the node that leads the config
 group. Whoever leads next goes on where the last one has ended.
 
 Invariants: the process ends with this one, since it reads a pipe that ends then; one that has ended is started again,
@@ -35,13 +35,13 @@ LOOK_SECONDS = 0.5
 """How long it waits between two looks at what should be done."""
 FIRST_PAUSE_SECONDS = 1.0
 LAST_PAUSE_SECONDS = 30.0
-"""Until a process that has ended is started again."""
+"""The shortest and the longest pause before a process that has ended is started again."""
 SILENT_SECONDS = 60.0
 """A process that says nothing for so long is held up: it speaks every second."""
 END_SECONDS = 3.0
 """How long it may take to end once it was told to."""
 NICENESS = 10
-"""The node goes first."""
+"""The process runs at a lower priority than the node."""
 
 
 class Archive:
@@ -51,7 +51,7 @@ class Archive:
         self._node = node
         self._reactor = reactor
         self.trouble = ""
-        """Why it does not go on for now; empty while it does."""
+        """Why archiving is held up for now; empty while it goes on."""
         self._until_ms = 0
         self._gaps = 0
         self._heard_at = 0.0
@@ -172,7 +172,7 @@ class Archive:
         scope.cancel()
 
     def _complain(self, sentence: str) -> None:
-        """Say why it does not go on, once."""
+        """Log why archiving is held up, unless that reason was the last one logged."""
         sentence = sentence.removeprefix("redraft: ")
         if sentence != self.trouble:
             log.warning("archive-log: %s", sentence)

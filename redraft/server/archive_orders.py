@@ -30,7 +30,7 @@ class Told(msgspec.Struct, frozen=True, omit_defaults=True):
     work."""
 
     until_ms: int = 0
-    """All is there that was written before this moment."""
+    """The archive has everything that was written before this moment."""
     backup: str = ""
     """There is a new backup."""
     gap: str = ""

@@ -47,19 +47,19 @@ log = logging.getLogger("redraft.server")
 
 MOST_AT_ONCE = 4
 DIRECTORY = "copy-"
-"""Beside an image: begins the name of a copy of it."""
+"""The prefix of the directories, beside an image, that hold copies of it."""
 SILENCE_SECONDS = 60.0
 """A client that takes nothing for so long is given up."""
 LOOK_SECONDS = 0.5
-"""How soon a copy is deleted that nobody reads any more."""
+"""How soon a copy is deleted when nobody reads it any more."""
 PIECE_BYTES = 256 * 1024
 REST_EVERY = 100
 REST_SECONDS = 0.001
-"""After so many keys the thread lets the node's own have the interpreter, which would wait 5 ms for it else."""
+"""After `REST_EVERY` keys the thread sleeps so long, or the node's own thread would wait 5 ms for the interpreter."""
 FREED_MEMBERS = 1000
 """How many members of a large value are freed at once."""
 PAUSES_SECONDS = (0.001, 0.05)
-"""How soon it is looked whether a client has taken a piece, at first and at the most."""
+"""The first and the longest pause between two checks whether a client has taken a piece."""
 
 
 class Copies:
@@ -83,7 +83,7 @@ class Copies:
         self._free = list(range(MOST_AT_ONCE))
         """Numbers of directories that nobody uses."""
         for storage in storages.values():
-            for left in storage.image.path.parent.glob(f"{DIRECTORY}*"):  # by a node that was killed
+            for left in storage.image.path.parent.glob(f"{DIRECTORY}*"):  # left by a node that was killed
                 shutil.rmtree(left, ignore_errors=True)
 
     def begin(self, session: Session, groups: Sequence[GroupId], parts: Parts = EVERYTHING, *, is_file: bool) -> None:
@@ -268,7 +268,7 @@ def _records(directory: Path, parts: Parts) -> Iterator[bytes]:
             yield file_writer.key(key, deadline_ms, encode(content_of(value)))
             graveyard.retire(value)
             del value
-            while graveyard:  # at once nobody else would have the interpreter for that time
+            while graveyard:  # in slices, so that other threads get the interpreter meanwhile
                 graveyard.bury(FREED_MEMBERS)
             if count % REST_EVERY == 0:
                 time.sleep(REST_SECONDS)

@@ -24,7 +24,7 @@ HTTP = 160
 """For an HTTP port, where there is one: its connections, and those from there to the node itself."""
 DATABASES = 2
 LEAST_SHARE = 4
-"""However low the limit is, clients have this part of it, and most likely some database has less than it might."""
+"""However low the limit is, clients get one in so many descriptors, even if a database then gets fewer than its due."""
 
 _TOO_MANY = "The operating system is not able to handle the specified number of clients, try with %d"
 

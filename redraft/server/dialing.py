@@ -1,4 +1,4 @@
-"""Links to the other nodes: one that this node dials to each of them, and says what it has to say.
+"""Links to the other nodes: this node dials one to each of them, and sends its frames on it.
 
 Each has a trio task that connects, greets (`node.peer_greeting`), hands the socket to the reactor, and begins anew with
 a growing pause when it breaks. Names are looked up at each attempt, since a node may come back under another address.
@@ -46,7 +46,7 @@ async def keep_links(node: Node, reactor: Reactor) -> None:
     """Keep a link to every other member, as members come and go and move, for ever. Raises OutcastError."""
     kept: dict[NodeId, tuple[str, trio.CancelScope]] = {}
     outcast: list[OutcastError] = []
-    """What the others have said; it leaves the nursery as it is, and not in a group of several."""
+    """The refusals by other nodes. The first is raised outside the nursery, which would wrap it in a group."""
     async with trio.open_nursery() as nursery:
         while True:
             wanted = node.members.others()
@@ -79,7 +79,7 @@ async def keep_link(reactor: Reactor, node: Node, peer: NodeId, address: str) ->
     pause = FIRST_PAUSE_SECONDS
     lost_at = trio.current_time()
     told: set[str] = set()
-    """The reasons that the log has for this time."""
+    """The reasons that were logged since the link was last up."""
     while True:
         try:
             with trio.fail_after(GREETING_SECONDS):
@@ -133,7 +133,7 @@ async def ask_or_error(stream: Stream, *words: bytes) -> object:
 
 
 async def read_reply(stream: Stream) -> object:
-    """The next reply, behind which nothing comes before it is asked for. Raises OSError, GreetingError."""
+    """The next reply; the other end must send nothing after it unasked. Raises OSError, GreetingError."""
     reply = await read_reply_or_error(stream)
     if isinstance(reply, ErrorReply):
         raise GreetingError(f"it says: {reply}")

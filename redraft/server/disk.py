@@ -1,6 +1,6 @@
 """How much room a node's disk has: a node that cannot write stops, so it says before that the disk is nearly full.
 
-It says so when less than a tenth is free, and again each time that half of that is gone. It also does when more is free
+It says so when less than a tenth is free, and again each time the free space has halved. It also does when more is free
 and will soon be gone, as on a small disk while an image is written.
 """
 
@@ -14,9 +14,9 @@ log = logging.getLogger("redraft.server")
 
 NEARLY_FULL_PERCENT = 10.0
 ROOM_AGAIN_PERCENT = 12.0
-"""When more than this is free again, the log tells the next time that it is little."""
+"""When more than this is free again, the log says so, and warns anew the next time that space runs low."""
 LOOKS_LEFT = 5
-"""A disk that will be full after so many looks more, if it goes on as since the last one, is nearly full."""
+"""A disk also counts as nearly full if, at the rate since the last look, it will be full within so many looks."""
 MB = 1 << 20
 
 
@@ -48,7 +48,7 @@ class DiskRoom:
             log.debug("how full the disk is cannot be told: %s", error)
             return
         if not found.f_blocks:
-            return  # a file system without an end
+            return  # a file system that reports no size
         self.free_percent = 100 * found.f_bavail / found.f_blocks
         free_bytes = found.f_bavail * found.f_frsize
         fills_up = free_bytes < LOOKS_LEFT * (self._free_bytes - free_bytes)

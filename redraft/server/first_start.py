@@ -2,9 +2,9 @@
 one that joins.
 
 An empty directory may be new, or that of a node whose data is gone. A node that founds a cluster by a list asks all
-listed nodes (`node.founding`), and one that joins is given a new name; a node alone can ask nobody. So where there is a
-`cluster-secret`, other nodes are meant, and founding is said with `--bootstrap`: a command that is given again to an
-emptied directory does not quietly make a second cluster at the address of a member of the first.
+listed nodes (`node.founding`), and one that joins is given a new name; a node alone can ask nobody. So a node with a
+`cluster-secret`, which implies other nodes, founds a cluster alone only with `--bootstrap`: otherwise its usual command
+line would, on an emptied directory, quietly make a second cluster at the address of a member of the first.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ log = logging.getLogger("redraft.cluster")
 
 
 def members_to_found(settings: Settings) -> dict[NodeId, str]:
-    """The nodes of `initial-cluster`, once what the options say of a cluster fits together. Raises UserError."""
+    """Check that the cluster's options fit together, and return the nodes of `initial-cluster`. Raises UserError."""
     try:
         members = read_members(settings.initial_cluster) if settings.initial_cluster else {}
     except ValueError as error:
@@ -60,7 +60,7 @@ def open_directory(
     certificates: Certificates,
     listeners: Sequence[Listener] = (),
 ) -> DataDirectory:
-    """The directory, with who this node is. Raises UserError, StorageError."""
+    """Open the directory, and give it an identity if it needs one. Raises UserError, StorageError."""
     path = Path(settings.dir)
     known = read_identity(path)
     directory = None if known is None else DataDirectory(path)

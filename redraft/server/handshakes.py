@@ -1,10 +1,10 @@
 """Clients at a TLS port that are no sessions yet.
 
-A handshake goes on with the events of the reactor's epoll and never waits. It is bounded in time, and in number a tick,
-since one takes about a millisecond of the tick's; whoever is not looked at is reported by epoll again. A client that is
-cut is told of quietly: anybody can knock at a port.
+A handshake goes on with the events of the reactor's epoll and never waits. Its time is bounded, and a tick works on a
+few only, since each takes about a millisecond; epoll reports the others again. A client that is cut is logged at the
+verbose level only: anybody can knock at a port.
 
-Left out: what TLS is (`tls`), what becomes of a client whose handshake is done (the reactor).
+Left out: what TLS is (`tls`), what becomes of a client whose handshake is done (`acceptor`).
 """
 
 from __future__ import annotations

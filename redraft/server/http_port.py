@@ -49,7 +49,7 @@ log = logging.getLogger("redraft.http")
 
 MOST_CONNECTIONS = 100
 IDLE_SECONDS = 5
-"""How long a connection may be without a request, from its beginning to the end of the first one's headers, too."""
+"""How long a connection may be without a request; the headers of its first one must arrive within this time, too."""
 REQUEST_SECONDS = 60
 """The longest that a request may take, with all that is sent and received for it."""
 RECEIVE_BYTES = 1 << 16
@@ -58,8 +58,8 @@ SEND_BYTES, SEND_SECONDS = 64 * 1024, 20
 STREAM = "redraft.stream"
 """The key under which a request's state has its connection."""
 AGAIN_SECONDS = 0.1
-"""After what time it is tried again to accept connections, when none could be (no descriptor was left, most likely), or
-something has failed."""
+"""The pause before the next attempt when accepting has failed (no descriptor was left, most likely), or anything else
+has."""
 
 
 T = TypeVar("T")
@@ -109,7 +109,7 @@ class HttpPort:
 
     @property
     def port(self) -> int:
-        """The port that it has got."""
+        """The number of the port that was bound."""
         return int(self._listeners[0].socket.getsockname()[1])
 
     async def _accept(self, nursery: trio.Nursery, listener: Listener, application: Any) -> None:
@@ -148,7 +148,7 @@ class HttpPort:
             _tell_fault("an HTTP connection failed")
         finally:
             stream.cut()
-            # Each of these holds itself, and old garbage is not collected (`app`).
+            # Each of these is part of a reference cycle, and old garbage is not collected (`garbage`).
             parts = [server, *([over] if tls else [])]
             if hasattr(server, "protocol"):
                 parts.append(server.protocol.protocol.connection)
@@ -164,9 +164,9 @@ class Stream(trio.abc.HalfCloseableStream):
         self._inner = inner
         self._turn = turn
         self.requests = 0
-        """How many are under way."""
+        """How many requests are under way."""
         self.serving = trio.CancelScope()
-        """Around all that is done for it."""
+        """The cancel scope around all work for this connection."""
         self.socket = inner.socket
         """hypercorn asks it for the addresses."""
 
@@ -213,7 +213,7 @@ class Stream(trio.abc.HalfCloseableStream):
 
 async def _unless_gone(done: Awaitable[T]) -> T:
     """Await an operation on a socket. Raises BrokenResourceError where the client is gone, as trio's own streams do;
-    but what those raise holds itself under Python 3.13.0, and old garbage is not collected."""
+    but their errors form a reference cycle under Python 3.13.0, and old garbage is not collected."""
     try:
         return await done
     except OSError as error:
@@ -239,8 +239,8 @@ def _tell_fault(what: str) -> None:
 
 
 def _blame_the_client(error: h11.LocalProtocolError) -> NoReturn:
-    """In place of h11's own, which leaves the error in a frame that it refers to itself: garbage that anybody can make,
-    and that is never collected where it holds what is old."""
+    """Replaces h11's own method, which leaves the error in a reference cycle with its frame. Any client can cause such
+    garbage, and it is never collected once it is old."""
     error.__class__ = h11.RemoteProtocolError  # type: ignore[assignment]
     try:
         raise error

@@ -38,7 +38,7 @@ log = logging.getLogger("redraft.http")
 MOST_AT_ONCE = 16
 """Requests that are with the node at once; others wait for their turn."""
 ANSWER_SECONDS = 20.0
-"""How long the node may take for a command. One that nobody leads says so earlier, by itself."""
+"""How long the node may take for a command. A node without a leader answers with an error before that."""
 MOST_BODY_BYTES = 16 << 20
 """A larger value takes the node's thread for too long in one piece: it is copied several times on its way."""
 NAME = "http"
@@ -109,7 +109,7 @@ class NodeView:
         return scrape(self._node)
 
     def leading_host(self, key: bytes) -> str:
-        """Where a key's shard is led, if that is on another machine. (Here another node has another HTTP port.)"""
+        """Where a key's shard is led, if on another machine; else empty, as nodes of one machine differ in port."""
         node = self._node
         leader = node.sides[node.slot_map.owners[key_slot(key)]].redirect.leader()
         host, _ = host_and_port(node.members.address(leader))
@@ -162,7 +162,7 @@ class NodeView:
         return client
 
     async def invite(self, address: str) -> str:
-        """Have a node join that waits for a cluster (`await-cluster`); why it does not, or nothing."""
+        """Ask a node that waits for a cluster (`await-cluster`) to join; return why it does not, or an empty string."""
         password = self._node.settings.requirepass
         here = self._node.members.address(self._node.id)
         if not here or is_anywhere(here):

@@ -107,7 +107,7 @@ class LinkSockets:
         return fd in self._links
 
     def add(self, link: OutgoingLink) -> None:
-        """A node was dialled and has answered: send it what there is from now on. When this one has just stopped, the
+        """A node was dialled and has answered: send it what there is from now on. If this node has just stopped, the
         link is lost at once."""
         if self._epoll.closed:
             link.socket.close()

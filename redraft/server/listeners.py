@@ -22,7 +22,7 @@ from redraft.settings import Settings
 log = logging.getLogger("redraft.server")
 
 EVERY_ADDRESS = {"*": "0.0.0.0", "::*": "::"}
-"""How `bind` has them."""
+"""The wildcards of the option `bind`, and the addresses that they stand for."""
 
 
 def bind_listeners(settings: Settings, present: Sequence[Listener] = ()) -> list[Listener]:
@@ -94,7 +94,7 @@ def _hosts(settings: Settings) -> list[tuple[str, bool]]:
 
 
 def check_ports(settings: Settings, ports: Sequence[int]) -> None:
-    """Raise UserError where anybody has one of these ports. (Those who share one would not notice others that do.)"""
+    """Raise UserError if one of these ports is taken. (Binding a shared port would not notice others that share it.)"""
     for port in ports:
         for listener in _bind_port(settings, port, shared=False):
             listener.socket.close()
@@ -130,7 +130,7 @@ def _bind_tcp(host: str, port: int, backlog: int, beside: Sequence[Listener], *,
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        # From all addresses to one of them, and back: the system lets both have the port when both agree.
+        # When `bind` changes between a wildcard and one address, both sockets need SO_REUSEPORT for a moment.
         agreeing = [sock, *(listener.socket for listener in beside)] if beside or shared else []
         for each in agreeing:
             each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)

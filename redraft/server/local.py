@@ -1,8 +1,8 @@
 """A whole cluster on one machine, its nodes child processes of this one: for trying things out, for tests, and for all
 cores of a machine (`processes`).
 
-Each line that a node prints is shown behind the node's name. A node that ends by itself is told of. For those who try
-things out it is not started again, since that is what one wants to see; else it is, after a pause that grows. The
+Each line that a node prints is shown behind the node's name. A node that ends by itself is reported. In a cluster for
+trying things out it stays down, so that its loss can be watched; otherwise it is restarted after a growing pause. The
 children have process groups of their own, so that Ctrl-C at a terminal reaches this process only, which stops them one
 after the other. (If this process is killed with SIGKILL, they go on.)
 """
@@ -65,7 +65,7 @@ class LocalCluster:
         self._processes: dict[str, trio.Process] = {}
         self._stopping = trio.Event()
         self._starting = trio.Lock()
-        """Held while a node is started again, so that none is that nobody would stop."""
+        """Held while a node is restarted, so that `_stop` does not miss it."""
         self._ended_well = True
 
     def run(self) -> int:
@@ -141,7 +141,7 @@ class LocalCluster:
             self._print(child.name, rest.decode(errors="replace"))
         status = await process.wait()
         how = f"was killed by {signal.Signals(-status).name}" if status < 0 else f"has ended with status {status}"
-        # Who is told to stop before it can hear of it has changed nothing yet.
+        # A node that SIGTERM kills before it handles signals has changed nothing yet.
         if self._stopping.is_set() and status in (0, -signal.SIGTERM):
             self._print(child.name, "is stopped")
             return status

@@ -22,7 +22,7 @@ from redraft.settings import Settings
 
 QUEUE_RECORDS = 10_000
 RETRY_SECONDS = 60
-"""After a log file could not be written, or a new one begun, that is tried, or told, again."""
+"""The pause before a failed write of the log is reported again, and before a failed rotation is tried again."""
 VERBOSE = 15
 """Between debug (10) and notice (20, the standard library's INFO)."""
 LEVELS = {"debug": logging.DEBUG, "verbose": VERBOSE, "notice": logging.INFO, "warning": logging.WARNING}
@@ -67,7 +67,7 @@ class DroppingQueueHandler(logging.handlers.QueueHandler):
         self.dropped = 0
 
     def prepare(self, record: logging.LogRecord) -> logging.LogRecord:
-        """Leave the record as it is: it stays in this process, and is formatted by the listener."""
+        """Only fill the arguments into the message: the record stays in this process, and the listener formats it."""
         record.msg = record.getMessage()
         record.args = None
         return record
@@ -126,11 +126,11 @@ class _StreamHandler(_Forgiving, logging.StreamHandler):  # type: ignore[type-ar
 
 
 class _SizedFiles(_Rotating, logging.handlers.RotatingFileHandler):
-    """A new file when one has its size."""
+    """Begins a new file when the present one has reached its size limit."""
 
 
 class _TimedFiles(_Rotating, logging.handlers.TimedRotatingFileHandler):
-    """A new file at times."""
+    """Begins a new file at fixed intervals."""
 
 
 @contextmanager

@@ -1,8 +1,8 @@
-"""MIGRATE's carrier: a task for each, which is a client of this node and one of the target (see `node.migrating`).
+"""MIGRATE's carrier: one task for each call, a client both of this node and of the target (see `node.migrating`).
 
 Redis stands still while it moves keys. A node must not, so keys may be changed meanwhile. They are watched before they
 are read, and deleted in a transaction once the target has them: if one was changed in between, that deletes nothing,
-and what there is now is brought in place of what was. WATCH does not see what becomes of a stream's groups: so the
+and the new values are sent in place of the old ones. WATCH does not see what becomes of a stream's groups: so the
 transaction reads each stream once more, and what has changed follows it. So a key is at the target as it was last, or
 still here, or (if a node or the network fails in the midst) both. A key that a client deletes here after the target has
 it lives on there: it could as well have been moved away by another MIGRATE, and must not be lost.

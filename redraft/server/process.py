@@ -29,7 +29,7 @@ _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 TRIMMED_BYTES = 32 << 20
 """Less than this is not worth to be given back: what is free is used again."""
 GROWN_BYTES = 16 << 20
-"""When the keys take so much more, and an eighth, the smaller tables that they have left behind are given back."""
+"""When the keys have grown by this much, and by an eighth, the tables that their dicts have outgrown are given back."""
 SHRUNK_SHARDS = 16
 """So many shards at a time give back what their containers do not need."""
 
@@ -72,12 +72,12 @@ class SystemProcess:
         self._trimmed_at_bytes = 0
         """What the keys took when memory was given back."""
         self._awaited_flush = 0
-        """The number of the flush whose end lets go of what was still to be written when memory was given back; 0: none
-        is awaited."""
+        """The number of the flush after which memory is given back once more, since it frees what was still to be
+        written the last time; 0: none is awaited."""
         self._awaits_order = False
-        """Whether keys were still to be put in order when memory was given back, which leaves some more."""
+        """Whether keys were still to be put in order when memory was given back, which frees some more later."""
         self._shrunk = 0
-        """The place of the first shard that has given back memory last."""
+        """The position of the first of the shards that were shrunk last."""
         self._statm_fd = -1
         """Kept open: to look at memory takes no descriptor then, when there may be none left."""
         self.rss_bytes()
@@ -209,10 +209,9 @@ def trim() -> None:
     """Have Python let go of what it keeps for itself, and glibc, where it is the C library, of what is free. For 400 MB
     in small pieces that takes 0.3 s, and glibc has no memory for any other thread meanwhile: the node is held up.
 
-    Python's memory goes back to the system a megabyte at a time, as soon as nothing is in that. So a megabyte each
-    would be held by names in its cache of attributes, one of each batch for RocksDB; and by some thousand small tuples
-    and lists that it keeps to use them again. Only a full collection frees those; it is short while it has nothing to
-    look at."""
+    Python gives memory back to the system a megabyte at a time, once that megabyte is empty. So each name in its cache
+    of attributes (one from each batch for RocksDB) could pin a megabyte, and so could each of some thousand small
+    tuples and lists that it keeps for reuse. Only a full collection frees those; it is short, since all is frozen."""
     gc.freeze()
     gc.collect()
     forget = getattr(sys, "_clear_internal_caches", None) or sys._clear_type_cache  # the former since Python 3.13

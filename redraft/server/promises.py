@@ -1,6 +1,6 @@
 """What a node remembers of others' promises (`node.others`), written to its directory by more than one thread.
 
-A new start of another node is kept at once, by the main thread; how far the others are, by a thread now and then.
+The main thread writes at once when another node has restarted; a second thread writes the others' progress at times.
 Whoever writes last writes the newest.
 """
 
@@ -33,7 +33,7 @@ class PromisesFile:
         self.write()
 
     def write(self) -> None:
-        """Write the newest. It is good to have, and the node does not stop for it."""
+        """Write the newest. A failure is only logged: the node can do without the file."""
         with self._lock:
             try:
                 self._directory.keep_promises(self.newest)

@@ -4,8 +4,8 @@ changed, and starts it anew when it has ended.
 A node that is alone has none. One whose process does not start, or ends again and again, works as one without a pulse:
 who is held up for longer than an election timeout is taken for dead.
 
-Invariants: the process ends with this one, since it reads a pipe that ends then; it holds no other descriptor of it but
-its board.
+Invariants: the process ends with this one, since it reads a pipe that ends then; the only other descriptor that it
+inherits is that of the board, the memory in which it sees the node's progress (`node.pulse`).
 """
 
 from __future__ import annotations

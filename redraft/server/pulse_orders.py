@@ -51,7 +51,7 @@ class Orders(msgspec.Struct, frozen=True):
         """What the others are dialled with; None without TLS. Raises UserError."""
         if not self.tls:
             return None
-        # The options are many to read, for most clusters in vain.
+        # Imported late: the module loads all options, which a cluster without TLS does not need here.
         from redraft.server.certificates import peer_context_of
 
         return peer_context_of(self.tls)

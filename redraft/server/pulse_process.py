@@ -9,8 +9,8 @@ is one to send, and one a second in any case, which shows whether there is a con
 It ends when its standard input does: with its parent, however that ends. Signals that ask a process to stop are meant
 for the parent, and are left to it.
 
-A thread for each of the others, blocking, is the simplest that is right: they wait nearly always, and nobody for
-another.
+One blocking thread for each other node is the simplest correct design: the threads nearly always sleep, and none waits
+for another.
 
 What this leaves out: what others make of a pulse (`node.liveness`), and who starts this (`pulse_keeper`).
 """

@@ -58,23 +58,23 @@ MOST_BACKLOG = 1000
 LAST_POLL_SECONDS = 0.001
 """How often a server that stops looks whether its last fsync has ended, and whether sockets take more."""
 LAST_WORD_SECONDS = 1
-"""How long it goes on sending replies that sockets have not taken yet."""
+"""How long a server that stops goes on sending replies that sockets have not taken yet."""
 GATHER_NS = 1_000_000
 """How long a tick with writes goes on looking for ready sockets before its fsync, as long as there are any."""
 EXPECT_NS = 3_000_000
-"""Likewise where the writes go to other nodes, and the clients that were just answered may send more. (PostgreSQL's
-commit_delay is the same bet.)"""
+"""As `GATHER_NS`, where the writes go to other nodes, and the clients that were just answered may send more.
+(PostgreSQL's commit_delay is the same bet.)"""
 NEXT_SECONDS = 0.001
 """How long to wait here for the next socket that is ready, before trio does. (The least that an epoll can wait.)"""
 EXCHANGE_SECONDS = 0.003
-"""Likewise while entries go to and from other nodes in close succession. A node of a busy cluster is idle for that
-long within each exchange, and all of them would wait for its way through trio."""
+"""As `NEXT_SECONDS`, while entries go to and from other nodes in close succession. A node of a busy cluster is idle
+for that long within each exchange, and all nodes would wait while it goes through trio."""
 LARGE_CHUNK_BYTES = 2048
 """After a read of this much the time is looked at: there may be thousands of commands in it."""
 INPUT_NS = 20_000_000
-"""So long after its begin a tick reads no more from clients; what other nodes send it reads all the same."""
+"""A tick that has run for so long reads no more from clients; it still reads what other nodes send."""
 LONG_TICK_NS = 1_000_000
-"""A tick that is looked at by LATENCY; its threshold is in whole milliseconds."""
+"""A longer tick is reported to LATENCY, whose threshold is in whole milliseconds."""
 
 _WRITABLE = select.EPOLLOUT
 _INPUT = select.EPOLLIN | select.EPOLLRDHUP
@@ -167,7 +167,7 @@ class Reactor:
                 await trio.sleep(LAST_POLL_SECONDS)
             self._persist()
             for side in self._node.sides:
-                side.shard.tries_no_more = False  # nobody else waits for his turn
+                side.shard.tries_no_more = False  # no other client waits for a turn any more
         self._send()
         with trio.move_on_after(LAST_WORD_SECONDS):
             while unsent := [each for each in self._connections.values() if each.unsent]:
@@ -413,7 +413,7 @@ class Reactor:
                 if not is_behind:
                     self._paused.remove(connection)
                 if not connection.ended:
-                    # One that is behind and hangs up is read to its end: it may wait for what others are to get.
+                    # Notice if a client that is behind hangs up: blocked, it would take an element that others need.
                     events = select.EPOLLRDHUP if is_behind else select.EPOLLIN
                     self.writer.watch(connection, connection.watching & ~_INPUT | events)
 
@@ -454,7 +454,7 @@ class Reactor:
         self._paused.discard(connection)
         connection.socket.close()
         self._node.desk.close(connection.session)
-        # Each holds the other, and old garbage is not collected (`app`): what is left here would stay for ever.
+        # Each holds the other, and old garbage is not collected (`garbage`): what is left here would stay for ever.
         connection.session.transport = None
 
     def _close_all(self) -> None:

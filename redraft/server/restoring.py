@@ -49,7 +49,7 @@ class RestoredShard(NamedTuple):
 
     group: GroupId
     files: Sequence[tuple[str, Path]]
-    """The files of its image: what each is called there, and where it is. None where the shard was new."""
+    """The files of its image: what each is called there, and where it is. Empty where the shard was new."""
     entries: Iterable[Entry]
     """The entries that follow the image."""
     conf: ConfState | None = None

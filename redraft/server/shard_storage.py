@@ -45,7 +45,7 @@ NEW_IMAGE_MARKER = "REPLACE"
 
 REST_EVERY = 500
 REST_SECONDS = 0.001
-"""After so many records a digest lets the node's own thread have the interpreter, which would wait 5 ms for it else."""
+"""After `REST_EVERY` records a thread sleeps so long, or the node's own thread would wait 5 ms for the interpreter."""
 
 _decode_point = msgspec.msgpack.Decoder(FlushPoint).decode
 
@@ -96,7 +96,7 @@ class DiskShardStorage:
         return self.image.path.parent / "incoming"
 
     def set_incoming_aside(self) -> Path | None:
-        """Where what was left of a snapshot is now, to be removed in any thread; None when there was nothing."""
+        """Move the remains of a snapshot aside for any thread to remove; return their path, or None without any."""
         aside = self.incoming.with_name("aside")
         if not aside.exists():
             if not self.incoming.exists():
@@ -203,7 +203,7 @@ class DiskShardStorage:
         garbage: list[int] = []
         keyspace = Keyspace.load(point.keyspace, self.image.items(), progress, on_garbage=garbage.append)
         self._generations = {*point.keyspace.image_generations(), *garbage}
-        # Who was outside its group, and had nothing, goes by what the log begins with, as if there was no image.
+        # An image from when the node was outside the group counts as none: the log's start says who is a member.
         return keyspace, AppliedPoint() if point.applied.conf.is_unknown else point.applied
 
     def finish(self, writer: images.ImageWriter, point: FlushPoint) -> None:
@@ -331,8 +331,8 @@ def _mark(image: Path, name: str, meta: SnapshotMeta) -> None:
 
 
 def _restore_log(image: Path, store: LogStore, group: GroupId, start: SnapshotMeta) -> None:
-    """Begin a shard's log anew, durably. Within the repair of the store a start would find the old log, so a marker
-    has it do this again; the node acknowledges nothing while that stands. Raises StorageError."""
+    """Begin a shard's log anew, durably. While the store is repaired a restart would find the old log, so a marker
+    has it do this again; the node acknowledges nothing while the marker exists. Raises StorageError."""
     store.restore(group, start)
     store.sync()
     if store.is_aside:

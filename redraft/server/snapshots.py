@@ -151,14 +151,14 @@ class SnapshotReceiver:
         """Whether all has come, and a thread works on it."""
         self._gave_way = False
         self._node = node
-        """The whole one, until it is known of which shard the snapshot is."""
+        """The side of the snapshot's shard; the whole node until that shard is known."""
         self._places = places
         self._storage: DiskShardStorage
         self._session = session
         self._head = bytearray()
         self._contents: Contents | None = None
         self._files: IncomingFiles | None = None
-        """Once it is known what of them is here."""
+        """The snapshot's files; None until it is known how much of them is here already."""
         self._error = ""
 
     def receive(self, data: bytes) -> None:
@@ -277,8 +277,8 @@ class SnapshotReceiver:
 
 
 class Place:
-    """The place beside a shard's image. One snapshot at a time has it: the newest that comes, since an earlier one is
-    of a leader that is none any more or of a link that broke."""
+    """The place beside a shard's image. One incoming snapshot at a time uses it: the newest, since an earlier one
+    comes from a former leader or by a link that broke."""
 
     def __init__(self, side: Side, storage: DiskShardStorage) -> None:
         self.side = side

@@ -1,6 +1,6 @@
 """A connection that this process makes: a socket that does not block, plain or with TLS, as a trio task uses it.
 
-trio has streams for both, but theirs for TLS keeps what it has read to itself, so that the reactor could not go on with
+trio has streams for both, but its TLS stream keeps what it has read to itself, so that the reactor could not go on with
 its socket once a link is greeted.
 """
 

@@ -7,8 +7,8 @@ Theory. TLS runs between two buffers in memory (`ssl.MemoryBIO`), and this modul
 socket. Beside `ssl.SSLSocket`, by CPU time (measured): an echo server spends the same on a request without pipelining,
 30 to 34 µs, since two more copies cost what the second read of each record does there; values of many records cost a
 quarter to a third less, 1.0 to 1.1 GB/s sent and received against 0.75 to 0.9, being read and sent 256 KiB a call and
-not record by record. And it has no crossed wants: to read never waits for the socket to take bytes, nor the other way
-round.
+not record by record. And a read never has to wait until the socket is writable, nor a write until it is
+readable.
 
 Invariants:
 
@@ -39,7 +39,7 @@ RECEIVE_BYTES = 256 * 1024
 SEND_BYTES = 256 * 1024
 """Plaintext that is encrypted at once: half a millisecond's work."""
 MOST_UNASKED_BYTES = 64 * 1024
-"""Answers that TLS itself owes to one who asks for them and does not read."""
+"""The limit for TLS's own answers (to KeyUpdate) that pile up for a peer that asks for them and does not read."""
 
 _received = memoryview(bytearray(RECEIVE_BYTES))
 """Ciphertext on its way to a BIO: one buffer for all, since one thread has all sockets and keeps nothing in it."""

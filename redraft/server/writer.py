@@ -120,8 +120,8 @@ class Writer:
                 self._close(connection)
 
     def check_output_limit(self, connection: Connection) -> None:
-        """Close a client that does not read its replies or messages (client-output-buffer-limit); one that is not in,
-        as soon as it is owed more than a few errors."""
+        """Close a client that does not read its replies or messages (client-output-buffer-limit); one that has not
+        authenticated, as soon as it is owed more than a few errors."""
         limits = self._node.settings.client_output_buffer_limit
         hard, soft, soft_seconds = limits.normal if connection.session.subscriptions is None else limits.pubsub
         size = connection.unsent_bytes

@@ -53,8 +53,8 @@ class NodeIdentity(msgspec.Struct, frozen=True):
     node_id: int
     cluster_id: str
     first_voters: list[int] = []
-    """The voters that the logs of the config group and of the first shard begin with: who founded the cluster. None for
-    a node that founded it alone."""
+    """The voters that the logs of the config group and of the first shard begin with: who founded the cluster. Empty
+    for a node that founded it alone."""
     addresses: dict[int, str] = {}
     """The addresses of the nodes when this one was made. They count until the config table has some."""
     incarnation: str = ""
@@ -65,7 +65,7 @@ class NodeIdentity(msgspec.Struct, frozen=True):
     """Whether the node is founding a cluster with others, and not all of them have let it in yet. Until then it has no
     vote and no data."""
     shards: int = 1
-    """How many the cluster has, as far as the node has heard; each has a directory of its own."""
+    """How many shards the cluster has, as far as the node has heard; each has a directory of its own."""
     replicas: int = 0
     """How many nodes hold each of them; 0: all."""
     first_shards: int = 0
@@ -85,7 +85,7 @@ class DataDirectory(LockedDirectory):
     """A running node's directory."""
 
     def __init__(self, path: Path, first: NodeIdentity | None = None) -> None:
-        """Lock the directory, making it when it is not there, for the node `first` then. Raises StorageError in a
+        """Lock the directory. If it is not there, make it, with the identity `first`. Raises StorageError in a
         sentence for people."""
         super().__init__(path)
         self._first = first or alone()
@@ -117,8 +117,8 @@ class DataDirectory(LockedDirectory):
         return self._read_or_none("lives.json")
 
     def keep_lives(self, data: bytes) -> None:
-        """Keep what there is to know of the node's starts; durable. It is the first that a start writes, so that a
-        damaged copy of the identity is made anew with it. Raises StorageError."""
+        """Keep what there is to know of the node's starts; durable. This is a start's first write, so it also rewrites
+        a damaged copy of the identity. Raises StorageError."""
         try:
             if not all(_is_whole(self.path / name) for name in IDENTITY_FILES):
                 self._write(self.identity)
@@ -192,8 +192,8 @@ class DataDirectory(LockedDirectory):
         return self._first
 
     def begin_anew(self, first: NodeIdentity) -> None:
-        """Make the directory another node's: its own has founded nothing yet, and promised nothing, or was taken out of
-        its cluster. A power cut leaves the one or the other, or one that has lost its data. Raises StorageError."""
+        """Give the directory to another node. The old one has founded and promised nothing yet, or was removed from its
+        cluster. A power cut leaves the old node, perhaps without its data, or the new one. Raises StorageError."""
         assert self.identity.founding or self.identity.removed
         try:
             for name in ("peers.json", "lives.json", "promises.json"):
@@ -217,7 +217,7 @@ class DataDirectory(LockedDirectory):
     def _write(self, identity: NodeIdentity) -> None:
         text = msgspec.json.encode(identity)[:-1]
         data = b"%b%b%d}\n" % (text, CHECKSUM, zlib.crc32(text))
-        # The first counts. A power cut between the two leaves it as it was.
+        # The first file counts, and is written last: a power cut between the two leaves the old identity.
         for name in reversed(IDENTITY_FILES):
             write_file(self.path / name, data)
         (self.path / JOINING_FILE).unlink(missing_ok=True)

@@ -3,7 +3,7 @@
 Raft sends what is new to each follower; that never has to come from disk. The store (`log_store`) says what it has
 written, and reads what is older.
 
-Terms are asked for far more often than entries, with each heartbeat for one; an entry may be half a gigabyte. So the
+Terms are asked for far more often than entries, by every heartbeat, and an entry may be half a gigabyte. So the
 terms of what was written since the start are kept, as runs, and so are those that were read.
 
 The config group's log is small, and no image could take its place. So all of it is kept in memory, where damage to the
@@ -221,7 +221,7 @@ class GroupLog:
         self._terms_read.clear()
 
     def on_recovered(self, hard_state: HardState, start: SnapshotMeta, last: Index) -> None:
-        """What was found on disk."""
+        """Take over the state that was found on disk."""
         self.hard_state, self.start, self._last = hard_state, start, last
         self._before_first = Position(start.term, start.index)
 

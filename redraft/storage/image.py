@@ -75,8 +75,8 @@ class _Users:
 
 
 class _Use:
-    """Holds an image open, from its making on until the end of a `with` block, or `end`. (What is closed and opened
-    anew for good meanwhile, since another image has taken its place, is no affair of an old use.)"""
+    """Holds an image open, from its making on until the end of a `with` block, or `end`. (If another image takes its
+    place meanwhile, an old use does not hold the new one open.)"""
 
     __slots__ = ("_opened", "_users")
 
@@ -140,7 +140,7 @@ class Image:
         return is_made
 
     def open_for_writing(self) -> None:
-        """Make ready for flushes, and the image when there is none. It is done by the first flush too. Raises
+        """Open the image for flushes, and create it if there is none. The first flush does this too. Raises
         StorageError, DamagedDataError."""
         with self._opened.lock:
             if not self._is_writable:
@@ -192,7 +192,7 @@ class Image:
             self._mirror = None
 
     def _read(self) -> AbstractContextManager[None]:
-        """What is raised when the image is read, in redraft's words."""
+        """A context that turns RocksDB's errors of reading into redraft's."""
         return translated(f"reading the image {self.path}") if self._mirror is None else self._mirror.told()
 
     def meta(self) -> ImageMeta | None:
@@ -220,8 +220,8 @@ class Image:
             return self._told(records(self._db, options), use)
 
     def _told(self, found: Iterator[tuple[bytes, bytes]], use: _Use) -> Iterator[tuple[bytes, bytes]]:
-        """The records. They are not needed any more when they were read to the end: whatever is raised before holds on
-        to iterators of the database, beside which RocksDB would not open it again."""
+        """Yield the records, and end the use only when all were read. An error raised before that holds on to
+        iterators of the database, and while they live RocksDB could not open it again."""
         with self._read():
             yield from found
         use.end()
@@ -329,7 +329,7 @@ class ImageWriter:
                 raise
 
     def put_pieces(self, key: bytes, pieces: Iterable[bytes]) -> Iterator[None]:
-        """Set a record to what the pieces are together, a piece a step. Raises StorageError."""
+        """Set a record to the pieces joined together; each step takes one piece. Raises StorageError."""
         buffer = bytearray()
         count = 0
         for piece in pieces:

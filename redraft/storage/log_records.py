@@ -49,7 +49,7 @@ def encode_entry(entry: Entry) -> bytes:
 
 
 def decode_entry(index: Index, record: bytes) -> Entry:
-    """An entry of its record. Raises DamagedDataError."""
+    """The entry that a record holds. Raises DamagedDataError."""
     try:
         term, kind = ENTRY_HEAD.unpack_from(record)
         return Entry(index, Term(term), EntryKind(kind), record[ENTRY_HEAD.size :])

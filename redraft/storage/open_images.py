@@ -42,8 +42,8 @@ class OpenImages:
         return len(self._open)
 
     def open_first(self, images: Sequence[Openable]) -> None:
-        """Have as many open for writing as may be, and close the others. Each has its directory from then on, beside
-        which snapshots come. Raises StorageError, DamagedDataError."""
+        """Open the first `most` images for writing, and close the others. Each gets its directory, since snapshots
+        are received beside it. Raises StorageError, DamagedDataError."""
         for image in images[: self.most]:
             image.open_for_writing()
         for image in images[self.most :]:

@@ -6,8 +6,8 @@ after a power cut it may be old, never too new.
 
 The number has a checksum, since a raised bit in it would refuse whole data and a zeroed one would let everything pass,
 and stands in two files, of which one whole one is enough. Both are whole on disk before the first entry is, so that a
-file that cannot be read is never a file that was not written yet. Until this was so there was only the first file,
-without a checksum; what is found like that is believed, and is replaced by the first who writes.
+file that cannot be read is never a file that was not written yet. Older versions wrote only the first file, without
+a checksum; such a file is believed, and is replaced when the log is first opened for writing.
 
 ```
 sequence number (8 bytes, little endian), CRC-32 of these bytes (4), zeros up to a page
