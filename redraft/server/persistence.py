@@ -1,6 +1,6 @@
 """Making Readies durable: one write batch for all groups, one fsync, inline or in the persister thread.
 
-Theory (design section 2, step 4). `write` hands the entries to the log store, which the operating system then holds;
+Theory. `write` hands the entries to the log store, which the operating system then holds;
 `sync` is the fsync. Acknowledgement needs both (`appendfsync always`). The fsync of a fast disk is shorter than what
 a thread's return costs under the GIL, so it is awaited inline; on a slower disk it runs in one persister thread. The
 choice follows a running mean of what fsyncs take, with hysteresis: over `SLOW_NS` inline moves to the thread, under
@@ -99,12 +99,12 @@ class Persistence:
     def sync(self) -> None:
         """Fsync now, here. Raises StorageError."""
         started_ns = time.monotonic_ns()
+        self._unsynced = False  # before the fsync, which may miss what the node's thread writes meanwhile
         self._store.sync()
         self.last_ns = time.monotonic_ns() - started_ns
         self.durations.took(self.last_ns)
         self.mean_ns += (self.last_ns - self.mean_ns) * MEAN_WEIGHT
         self.fsyncs += 1
-        self._unsynced = False
 
     def sync_if_needed(self) -> None:
         """Fsync what `everysec` and `no` left to the operating system; for a thread, once a second and at the end."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
@@ -60,3 +61,19 @@ def test_a_candidacy_is_durable_and_entries_are_by_always(member: Member) -> Non
     assert member.fsyncs_of_a_ready() == by_always
     member.raft.propose(b"x")
     assert member.fsyncs_of_a_ready() == by_always
+
+
+def test_what_is_written_while_an_fsync_ends_is_left_to_the_next(tmp_path: Path) -> None:
+    member = Member(tmp_path / "log", "everysec")
+    persistence, sync = member.persistence, member.store.sync
+
+    def sync_and_write() -> None:
+        sync()
+        persistence.write([], lambda: None)
+
+    persistence.write([], lambda: None)
+    with mock.patch.object(member.store, "sync", sync_and_write):
+        persistence.sync_if_needed()
+    persistence.sync_if_needed()
+    member.store.close()
+    assert persistence.fsyncs == 2
