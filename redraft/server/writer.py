@@ -114,7 +114,9 @@ class Writer:
                 break
             unsent.popleft()
             sent -= size
-        if not unsent:
+        if connection.soft_limit_since_ns:
+            self.check_output_limit(connection)  # it may be below the limit again
+        if not unsent and not connection.session.closed:
             self.watch(connection, connection.watching & ~select.EPOLLOUT)
             if self.is_done(connection):
                 self._close(connection)

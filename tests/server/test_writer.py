@@ -1,0 +1,29 @@
+"""The soft limit of what a client leaves unread, by a clock that the test sets."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+import pytest
+
+from redraft.server.connection import Connection
+from redraft.server.writer import Writer
+from support.world import World
+
+
+@pytest.mark.parametrize("has_read", [False, True])
+def test_the_time_over_the_soft_limit_begins_anew_when_a_client_has_read(has_read: bool) -> None:
+    world, socket, close = World(), mock.Mock(), mock.Mock()
+    client = world.connect()
+    assert client("CONFIG", "SET", "client-output-buffer-limit", "normal 0 100 10") == b"OK"
+    writer, session = Writer(world.node, mock.Mock(), close, lambda: None), client.session
+    session.transport = connection = Connection(socket, session)
+    socket.send.return_value, socket.sendmsg.return_value = 0, 200
+    for seconds in (1, 60):
+        with mock.patch("time.monotonic_ns", return_value=seconds * 10**9):
+            session.out.append(b"x" * 200)
+            world.node.desk.outgoing[session] = None
+            writer.send_all()
+            if has_read:
+                writer.go_on(connection)
+    assert close.called != has_read
