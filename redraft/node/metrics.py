@@ -81,7 +81,7 @@ def _of(name: str, kind: str, text: str, read: Callable[[Host], float]) -> tuple
 
 
 def _commands(node: Host) -> Samples:
-    return [((each.name,), each.calls + each.passed_calls) for each in called(node.table)]
+    return [((each.name,), calls) for each in public(node.table) if (calls := each.calls + each.passed_calls)]
 
 
 def _command_durations(node: Host) -> Samples:

@@ -10,6 +10,7 @@ from redraft.cluster.slot_moves import MoveSlots
 from redraft.ids import GroupId
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.processes import ReplyError
 from support.shards import fleet_of_four
 
 FIELDS = [
@@ -88,3 +89,20 @@ def test_what_cannot_be_is_refused_in_redis_words(fleet: Fleet, words: str, erro
 
 def test_a_node_that_leads_nothing_gets_no_slots(fleet: Fleet) -> None:
     assert str(ask(fleet, 3, "IMPORT 0 5")).startswith("ERR this node leads no shard")
+
+
+@pytest.mark.parametrize("words", ["IMPORT 5000 5001", "CANCEL ALL"])
+def test_what_waits_for_the_config_group_is_refused_in_transactions_and_scripts(fleet: Fleet, words: str) -> None:
+    client, refusal = fleet[1].connect(), ReplyError("ERR Command not allowed inside a transaction")
+    replies = say(fleet, client, "MULTI", f"CLUSTER MIGRATION {words}", "EXEC", "PING")
+    assert replies == [b"OK", b"QUEUED", [refusal], b"PONG"]
+    script = f"EVAL return(redis.pcall(unpack(ARGV))) 0 CLUSTER MIGRATION {words}"
+    assert say(fleet, client, script) == [refusal]
+    assert not fleet[1].node.config.table.last_move
+
+
+def test_an_empty_id_is_that_of_no_task(fleet: Fleet) -> None:
+    ask(fleet, 1, "IMPORT 5000 5001")
+    client = fleet[1].connect()
+    assert client("CLUSTER", "MIGRATION", "STATUS", "ID", "") == []
+    assert client("CLUSTER", "MIGRATION", "CANCEL", "ID", "") == 0

@@ -10,6 +10,7 @@ import pytest
 from redraft.keyspace.keyspace import Keyspace
 from redraft.metric import COUNTER, HISTOGRAM, Family, Metric, histogram
 from redraft.node.metrics import METRICS, SIDES_AT_ONCE, scrape
+from support.fleet import Fleet, say
 from support.shards import SplitWorld, WorldOfFour
 from support.world import World
 
@@ -95,3 +96,8 @@ def test_a_histogram_counts_what_took_no_longer() -> None:
     found = histogram([1, 0, 2, 4, 0, 8], range(1, 5, 2), 0.5, 100.0)
     assert found.buckets == [(1.0, 1), (4.0, 7)]
     assert (found.calls, found.total_seconds) == (15, 100.0)
+
+
+def test_commands_that_were_only_passed_on_are_counted(fleet: Fleet) -> None:
+    assert say(fleet, fleet[2].connect(), "RPUSH list a") == [1]
+    assert value(fleet[2], "redraft_commands_total", "rpush") == 1

@@ -37,7 +37,7 @@ _OTHERWISE = {
     "FLUSHSLOTS": _BY_SHARDS,
     "FORGET": "a node is taken out by redraft remove, or by redraft replace when another takes its place",
     "MEET": "a node joins when it is started by redraft server --join",
-    "REPLICATE": "every node has a replica of each shard: see redraft members",
+    "REPLICATE": "replicas are placed by the cluster, or by redraft replicas (REDRAFT REPLICAS)",
     "RESET": "a node is taken out by redraft leave, and joins anew on an empty directory",
     "SET-CONFIG-EPOCH": _BY_TABLE,
     "SETSLOT": _BY_SHARDS,

@@ -39,6 +39,8 @@ _UNKNOWN = -1
 )  # fmt: skip
 def migration(context: SessionContext, argv: list[bytes]) -> Any:
     word = argv[2].lower()
+    if context.in_transaction and word in (b"import", b"cancel"):
+        raise CommandError(errors.NOT_IN_MULTI)  # they wait for the config group, which EXEC and scripts cannot
     if word == b"import":
         return _import(context, argv[3:])
     if word not in (b"status", b"cancel"):
@@ -49,8 +51,8 @@ def migration(context: SessionContext, argv: list[bytes]) -> Any:
         tasks: list[tuple[int, SlotMove, EndMove | None]] = [(*each, None) for each in table.moves.items()]
         tasks += [(each.end.move, each.move, each.end) for each in table.ended]
         tasks.sort(key=lambda task: -task[0])
-        return [_status(context.node, *task) for task in tasks if wanted in (b"", _task_id(context.node, task[0]))]
-    numbers = [number for number in table.moves if wanted in (b"", _task_id(context.node, number))]
+        return [_status(context.node, *task) for task in tasks if wanted in (None, _task_id(context.node, task[0]))]
+    numbers = [number for number in table.moves if wanted in (None, _task_id(context.node, number))]
     for number in numbers[:-1]:
         context.node.changes.ask(CancelMove(number), lambda _: None)
     if not numbers:
@@ -58,14 +60,14 @@ def migration(context: SessionContext, argv: list[bytes]) -> Any:
     return context.node.membership.change_moves(context.session, CancelMove(numbers[-1]), lambda: len(numbers))
 
 
-def _wanted(words: list[bytes]) -> bytes:
-    """The id that is asked for; empty for all."""
+def _wanted(words: list[bytes]) -> bytes | None:
+    """The id that is asked for; None for all."""
     kind = words[0].lower()
     if kind not in (b"id", b"all"):
         raise CommandError("ERR unknown argument")
     if len(words) != (2 if kind == b"id" else 1):
         raise errors.wrong_arity(_NAME)
-    return words[1] if kind == b"id" else b""
+    return words[1] if kind == b"id" else None
 
 
 def _import(context: SessionContext, words: list[bytes]) -> Any:
