@@ -6,7 +6,7 @@ error says which kind it is:
 * `CommandError` is a *reply*: made from the log, the keyspace and the command's own words alone, it is the same
   on every replica, and the client reads its text exactly as Redis words it.
 * `StorageError` and its children depend on this machine (its disk, its files). They are never answered as the
-  outcome of a write; they stop the node (design section 9).
+  outcome of a write; they stop the node.
 * `UserError` is a person's mistake at the command line or in the configuration: a sentence and an exit code,
   never a traceback.
 

@@ -15,7 +15,7 @@ Slot = NewType("Slot", int)
 
 NO_NODE = NodeId(0)
 CONFIG_GROUP = GroupId(0)
-"""The group whose state machine is the cluster's config table (design section 9)."""
+"""The group whose state machine is the cluster's config table."""
 FIRST_SHARD_GROUP = GroupId(1)
 """The one data shard of a cluster that has not been split."""
 

@@ -1,4 +1,4 @@
-"""Feature levels: what every version of redraft can do that runs in a cluster (design section 7).
+"""Feature levels: what every version of redraft can do that runs in a cluster.
 
 A cluster is upgraded a node at a time, and meanwhile two versions execute one log. So what an older version would not
 know (a command, another form of an entry, of a message between nodes or of a change of the config table) is given the

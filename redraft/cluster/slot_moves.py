@@ -1,4 +1,4 @@
-"""Slots on their way from one shard to another, as the config table has them (design section 12).
+"""Slots on their way from one shard to another, as the config table has them.
 
 Theory. The table says which slots are to go where; the source's leader carries that out (`node.move_carrier`) and tells
 the table when a move is over. Who owns a slot at any moment is in the shards' own logs (`keyspace.ownership`), not

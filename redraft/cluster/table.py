@@ -1,4 +1,4 @@
-"""The config table: which nodes there are, which shards, and who holds a replica of what (design section 9).
+"""The config table: which nodes there are, which shards, and who holds a replica of what.
 
 It is the state machine of the config group: a `Change` in its log makes the next version of the table or is refused,
 the same on every node. Nothing else decides who belongs to the cluster; each group's leader only brings its group's

@@ -1,8 +1,8 @@
 """What a data command's handler may see: the keyspace, the entry's time and randomness, and nothing else.
 
 Theory: a handler runs on every replica at its own moment and must do the same everywhere. So it cannot reach a clock
-or a random source: `now_ms` is the time that the leader stamped into the log entry, `random` is seeded from the entry
-(design section 5). A read gets the leader's present time instead.
+or a random source: `now_ms` is the time that the leader stamped into the log entry, `random` is seeded from the entry.
+A read gets the leader's present time instead.
 
 Rules for handlers:
 

@@ -1,4 +1,4 @@
-"""Converters from arguments to values; each owns the error text for what it refuses (design section 7)."""
+"""Converters from arguments to values; each owns the error text for what it refuses."""
 
 from __future__ import annotations
 

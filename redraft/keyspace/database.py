@@ -4,7 +4,7 @@ Theory. Values are held in dicts and keys in order beside them (`keyspace.key_or
 scan walk only its prefix. There are 64 dicts, the segments, because a dict that grows is copied at once: 50 to 100 ms
 for one of 700,000 keys, in which no client would be served. Deadlines are kept apart from values, since most keys
 have none. A key whose deadline is at or before the time of the running command (`now_ms`, the entry's time, never a
-clock) does not exist for that command; a write removes it, a read passes it by (design section 5).
+clock) does not exist for that command; a write removes it, a read passes it by.
 
 A change. A write that a client could notice is *told* to those who watch keys, and counted (`changes`). What
 Redis does not tell of (the state of a stream's groups) and what turns out to be no change (a bit that was set already)

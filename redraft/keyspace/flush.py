@@ -1,6 +1,6 @@
 """A flush: the keys that changed since the last one, written in order to the image, as of one log index.
 
-Theory (design section 6). When a flush of index N begins, each database hands over its dirty keys and starts anew. From
+Theory. When a flush of index N begins, each database hands over its dirty keys and starts anew. From
 then on `waiting` holds the keys that are still to be written *as they were at N*. A command that is about to change
 such a key calls `save` first, which puts the state as of N aside; a key that nobody changes is read from the live map
 when its turn comes, which is still its state as of N. So there is no fork, no pause and no copy of anything that is not

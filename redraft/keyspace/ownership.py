@@ -1,6 +1,6 @@
 """Which slots a shard owns, and which are on their way to it or from it: a part of its replicated state.
 
-Theory (design section 12). When slots move, two logs decide, and nothing else. At the source an entry *seals* them:
+Theory. When slots move, two logs decide, and nothing else. At the source an entry *seals* them:
 what stands behind it in that log finds them gone. At the destination, which was brought their keys meanwhile, an entry
 makes it their *owner*. Between the two nobody has them, and commands for them wait. Until the second entry the move may
 still be given up: then the destination *declines* it by an entry of its own, so that a late one cannot make it the

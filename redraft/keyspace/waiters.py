@@ -1,7 +1,7 @@
 """Waiters: blocking commands that found nothing and wait for their keys, served in the order in which they began to
 wait.
 
-Theory (design section 5). Who gets the element that a push brings must be the same on every replica, so waiters are
+Theory. Who gets the element that a push brings must be the same on every replica, so waiters are
 part of the replicated state: the entry that holds a BLPOP registers its waiter, the entry that holds the push serves
 it, and an entry ends it (a timeout, CLIENT UNBLOCK, a client that went away). The leader draws the token that names a
 waiter before it is registered, so that it can end a wait whose beginning is still on its way.

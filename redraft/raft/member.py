@@ -28,7 +28,7 @@ leader at rest has no lease and finds out whether it still leads when it is aske
 votes as any other. The driver wakes a member (`wake`) before it hands anything to it, and when the leader's node is not
 heard any more.
 
-What this leaves out: proposals and reads on followers are refused; the driver asks the leader (design section 3).
+What this leaves out: proposals and reads on followers are refused; the driver asks the leader.
 
 The file is long because term, vote, role and leader are one state: what a message does to one depends on the others.
 """

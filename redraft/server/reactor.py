@@ -1,6 +1,6 @@
 """The reactor: all client sockets on one epoll, drained by one trio task, a tick at each wake-up.
 
-Theory (design section 2). A trio task for each connection costs 30 µs a request; one task that drains every ready
+Theory. A trio task for each connection costs 30 µs a request; one task that drains every ready
 socket costs a third of it, and gathers the writes of all clients into one log entry and one fsync. So sockets are
 registered with an epoll of our own, and trio waits for the epoll's descriptor. A wake-up runs ticks as long as sockets
 stay ready, or are again within a moment: the way through trio's scheduler takes longer than a client that was answered

@@ -1,4 +1,4 @@
-"""The files of a snapshot that comes in, and what of them is there from an attempt that broke off (design section 6).
+"""The files of a snapshot that comes in, and what of them is there from an attempt that broke off.
 
 Theory. RocksDB never changes a table file, and nearly all bytes of an image are in table files: of a later checkpoint
 of the same image most files are the ones that were sent already. So what is kept is not an attempt but files: one that

@@ -1,4 +1,4 @@
-"""Snapshots on their way to a node that lacks more than the log still has (design section 6).
+"""Snapshots on their way to a node that lacks more than the log still has.
 
 The sender takes a checkpoint of its image (hard links, milliseconds) and sends it file by file over a connection of
 its own, so that no heartbeat waits behind it. The receiver says first how much of each file it has from an attempt that

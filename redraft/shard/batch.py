@@ -1,6 +1,6 @@
 """A batch: what a shard executes with one log entry, in order.
 
-Theory: the tick is the unit of group commit (design section 2), and a batch is a tick's work for one shard. It holds
+Theory: the tick is the unit of group commit, and a batch is a tick's work for one shard. It holds
 writes, which become the entry, and on the leader also *what stands behind a write in a client's pipeline*: a read after
 a write on one connection must see that write and nothing later, so it is executed where it stands, when the entry is
 applied, without being logged. A pipeline of alternating writes and reads thus costs one fsync.

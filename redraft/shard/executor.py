@@ -1,6 +1,6 @@
 """Execution of commands on a keyspace: one at a time, timed, and never letting a bug take the node down.
 
-Theory (design section 7). A handler is deterministic, so an exception that it did not mean is the same on every replica
+Theory. A handler is deterministic, so an exception that it did not mean is the same on every replica
 of the same version: it is logged with its traceback, answered `-ERR internal error`, and the node goes on. What depends
 on the machine (no memory, the operating system, the disk) is not: it is let through, and stops the node.
 
