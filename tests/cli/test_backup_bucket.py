@@ -144,3 +144,15 @@ def test_what_the_bucket_refuses_is_said(client: Client, monkeypatch: pytest.Mon
     monkeypatch.setitem(sys.modules, "boto3", None)
     with pytest.raises(UserError, match="pip install 'redraft\\[s3\\]'"), opened("s3://ours"):
         pass
+
+
+def test_folders_of_a_console_and_names_that_lead_elsewhere_are_passed_over(client: Client, tmp_path: Path) -> None:
+    victim = tmp_path / "victim"
+    victim.write_bytes(b"mine")
+    take("s3://ours/x", "a", b"one")
+    for key in (f"x/{victim}", f"x/{'../' * 20}{str(victim)[1:]}", "x/log/", "x/"):
+        client.objects[key] = b""
+        with opened("s3://ours/x") as store:
+            assert victim.read_bytes() == b"mine"
+            assert [backup.name for backup in store.backups()] == ["a"]
+            assert not LogWriter(store, 1).next

@@ -66,7 +66,10 @@ class Bucket(Mirror):
         with self._explained():
             for page in self._client.get_paginator("list_objects_v2").paginate(Bucket=self._bucket, Prefix=prefix):
                 for each in page.get("Contents", ()):
-                    path = self._directory / each["Key"][len(prefix) :]
+                    parts = each["Key"][len(prefix) :].split("/")
+                    if not {"", ".", ".."}.isdisjoint(parts):
+                        continue  # a folder that a console has made, or a name that may lead out of the directory
+                    path = self._directory.joinpath(*parts)
                     path.parent.mkdir(parents=True, exist_ok=True)
                     path.touch()
                     os.truncate(path, each["Size"])
