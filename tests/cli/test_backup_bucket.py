@@ -53,13 +53,19 @@ class ClientError(Exception):
     """As botocore's."""
 
 
+class Boto3Error(Exception):
+    """As boto3's: what `upload_file` makes of a ClientError."""
+
+
 @pytest.fixture
 def client(monkeypatch: pytest.MonkeyPatch) -> Client:
     client = Client()
     library, core, errors = ModuleType("boto3"), ModuleType("botocore"), ModuleType("botocore.exceptions")
     library.client = lambda name: client  # type: ignore[attr-defined]
     errors.ClientError = errors.BotoCoreError = ClientError  # type: ignore[attr-defined]
-    for module in (library, core, errors):
+    own_errors = ModuleType("boto3.exceptions")
+    own_errors.Boto3Error = Boto3Error  # type: ignore[attr-defined]
+    for module in (library, core, errors, own_errors):
         monkeypatch.setitem(sys.modules, module.__name__, module)
     return client
 
@@ -156,3 +162,12 @@ def test_folders_of_a_console_and_names_that_lead_elsewhere_are_passed_over(clie
             assert victim.read_bytes() == b"mine"
             assert [backup.name for backup in store.backups()] == ["a"]
             assert not LogWriter(store, 1).next
+
+
+def test_an_upload_that_is_refused_is_said(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    def refuse(*_: str) -> None:
+        raise Boto3Error("Access Denied")
+
+    monkeypatch.setattr(client, "upload_file", refuse)
+    with pytest.raises(UserError, match="s3://ours: Access Denied"):
+        take("s3://ours", "a", b"one")

@@ -47,6 +47,7 @@ class Bucket(Mirror):
         """Raises UserError."""
         try:
             import boto3
+            from boto3.exceptions import Boto3Error
             from botocore.exceptions import BotoCoreError, ClientError
         except ImportError as error:
             raise UserError("redraft: for s3:// install boto3 too: pip install 'redraft[s3]'") from error
@@ -54,7 +55,7 @@ class Bucket(Mirror):
         self.name = place
         self._bucket, self._prefix = url.netloc, url.path.strip("/")
         self._directory = directory
-        self._errors = (BotoCoreError, ClientError)
+        self._errors = (Boto3Error, BotoCoreError, ClientError)
         self._here: set[Path] = set()
         """Files that have their bytes."""
         with self._explained():
