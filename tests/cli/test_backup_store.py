@@ -170,3 +170,19 @@ def test_one_follows_at_a_time_and_one_takes_a_backup(tmp_path: Path) -> None:
             pass
     with store.lock("follow", waits=False):
         pass
+
+
+def test_files_of_others_beside_the_logs_are_left_alone(tmp_path: Path) -> None:
+    store = Store(tmp_path)
+    backup_of(store, "a", 0)
+    writer = LogWriter(store, 1)
+    writer.begin_at(Index(1))
+    writer.add(entries(1, 3))
+    (segment,) = store.segments(1)
+    others = [tmp_path / "log" / ".DS_Store", segment.with_suffix(".bak")]
+    for path in others:
+        path.write_bytes(b"no record")
+    store.keep(1)
+    assert list(store.damage_of_log()) == []
+    assert LogWriter(store, 1).next == 4
+    assert all(path.read_bytes() == b"no record" for path in others)

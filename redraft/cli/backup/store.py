@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import re
 import struct
 import time
 import zlib
@@ -279,12 +280,12 @@ class Store:
 
     def _logs(self) -> list[tuple[int, int]]:
         """The shards and histories that there are entries of."""
-        names = (path.name.partition(".") for path in self.path.glob(f"{LOG}/*"))
-        return sorted((int(shard), int(history or 0)) for shard, _, history in names)
+        names = (re.fullmatch(r"(\d+)(?:\.(\d+))?", path.name) for path in self.path.glob(f"{LOG}/*"))
+        return sorted((int(name[1]), int(name[2] or 0)) for name in names if name)
 
     def segments(self, shard: int, history: int = 0) -> list[Path]:
         """The files with entries of a shard, in order."""
-        return sorted(self.log_path(shard, history).glob("[0-9]*"))
+        return sorted(path for path in self.log_path(shard, history).glob("*") if path.name.isdecimal())
 
     def entries(self, shard: int, first: int, history: int = 0) -> Iterator[Entry]:
         """The entries of a shard from an index on, as far as there is no gap. A record that is cut off or damaged is
