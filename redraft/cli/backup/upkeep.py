@@ -71,6 +71,12 @@ class Upkeep:
             self._teller.on_taken(backup, self._taker.copied_bytes - before, time.monotonic() - began)
         return backup
 
+    def _with_new_shards(self, followed: Backup) -> Backup:
+        """Add the cluster's new shards to the newest backup. That need not be the one that is `followed`: another
+        process may have taken a newer one, and removed this one's files. Raises UserError."""
+        with self._store.lock("take", waits=True):
+            return self._taker.with_new_shards(self._taker.newest() or followed)
+
     def follow(self, every_seconds: float) -> None:
         """Copy what the logs get, for ever, and take another backup so often. Nodes that do not answer are waited for.
         Raises UserError."""
@@ -91,7 +97,7 @@ class Upkeep:
                 began_ms = _now_ms()
                 count = follower.catch_up(backup)
                 while not follower.is_of_all(backup):
-                    backup = self._taker.with_new_shards(backup)
+                    backup = self._with_new_shards(backup)
                     count += follower.catch_up(backup)
                 if is_due(backup):
                     backup = self.take(partial(follower.step, backup))
