@@ -62,6 +62,7 @@ def test_a_damaged_append_only_file(tmp_path: Path, noise: bytes, at: int) -> No
         ("none.rdb", None, "none.rdb: No such file or directory"),
         ("a.manifest", "what is this", "this is no manifest of append-only files"),
         ("a.manifest", "file 'gone.aof' seq 1 type i", "gone.aof: No such file or directory"),
+        ("a.manifest", "", "a.manifest: the manifest names no file"),
         ("a.rdb", "hello", "a.rdb: at byte 0: no command begins here"),
     ],
 )
@@ -81,3 +82,11 @@ def test_what_a_url_cannot_say_is_a_mistake_on_the_command_line() -> None:
         assert redraft("import", *words)[0] == 2
     status, said = redraft("import", "redis://127.0.0.1:1")
     assert (status, said.startswith("redraft: no node answers at 127.0.0.1")) == (3, True)
+
+
+@pytest.mark.parametrize("names", [("appendonly.aof", "dump.rdb"), ("dump.rdb", "temp-7.rdb")])
+def test_of_several_sources_in_a_directory_none_is_taken_by_chance(tmp_path: Path, names: tuple[str, ...]) -> None:
+    for name in names:
+        (tmp_path / name).write_bytes(b"")
+    status, said = redraft("import", tmp_path, "--dry-run")
+    assert (status, ", ".join(names) in said) == (1, True)

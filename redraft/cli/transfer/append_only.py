@@ -30,9 +30,13 @@ HISTORY = "h"
 def files_of(path: Path) -> list[Path]:
     """The files that make up what a path names: a file, a manifest, or the directory of either. Raises UserError."""
     if path.is_dir():
-        inside = [*path.glob("*.manifest"), *path.glob("*/*.manifest"), *path.glob("*.rdb"), *path.glob("*.aof")]
+        manifests = [*path.glob("*.manifest")] or [*path.glob("*/*.manifest")]
+        inside = sorted(manifests or [*path.glob("*.rdb"), *path.glob("*.aof")])
         if not inside:
             raise UserError(f"redraft: {path}: no file of a Redis is there")
+        if len(inside) > 1:
+            names = ", ".join(str(each.relative_to(path)) for each in inside)
+            raise UserError(f"redraft: {path} has several sources, {names}: name the one to import")
         path = inside[0]
     if path.suffix != ".manifest":
         return [path]
@@ -45,6 +49,8 @@ def files_of(path: Path) -> list[Path]:
                 files.append(path.parent / told["file"])
     except (OSError, ValueError, KeyError) as error:
         raise UserError(f"redraft: {path}: this is no manifest of append-only files: {error}") from error
+    if not files:
+        raise UserError(f"redraft: {path}: the manifest names no file")
     return files
 
 
