@@ -100,3 +100,10 @@ def test_only_what_is_selected_is_done(done: list[Any]) -> None:
 def test_databases_are_emptied_where_they_went(done: list[Any]) -> None:
     do(done, Selection([(0, 0), (3, 5)], ()), b"3 FLUSHDB", b"1 FLUSHDB", b"1 FLUSHALL")
     assert done == [(b"FLUSHDB",), (b"FLUSHDB",), (b"FLUSHDB",)]
+
+
+def test_a_key_goes_from_database_to_database_as_these_are_mapped(done: list[Any]) -> None:
+    lines = b"0 MOVE a 3", b"3 COPY a aa db 0 REPLACE", b"0 COPY a aa DB 1 REPLACE", b"1 MOVE a 0", b"1 MOVE a 2"
+    changing = do(done, Selection([(0, 4), (3, 5)], ()), *lines)
+    assert done == [[b"4 MOVE a 5", b"5 COPY a aa db 4 REPLACE"]]
+    assert [error.rpartition(": ")[2] for error in changing.errors] == ["of its databases only one is brought"] * 2

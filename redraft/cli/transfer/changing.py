@@ -39,6 +39,16 @@ def marker_name(what: bytes) -> bytes:
     return b"redraft:import:" + sha256(what).hexdigest()[:16].encode()
 
 
+def _database_positions(argv: list[bytes]) -> list[int]:
+    """Where MOVE and COPY name the database that a key goes to."""
+    name = argv[0].upper()
+    if name == b"COPY":
+        found = [at for at in range(4, len(argv)) if argv[at - 1].upper() == b"DB"]
+    else:
+        found = [2] if name == b"MOVE" else []
+    return [at for at in found if argv[at].isdigit()]
+
+
 class Changing:
     """Does changes at a target."""
 
@@ -96,6 +106,8 @@ class Changing:
             except CommandError as error:
                 self._on_refused(argv, error.text)
                 continue
+            if not self._map_databases(argv, here):
+                continue
             if self._takes_all:
                 found.setdefault(0, []).append((database, argv))
             elif not positions:
@@ -110,6 +122,20 @@ class Changing:
         self._hand_over(found, change.end)
         if concerns_all and place:
             self.note(place)
+
+    def _map_databases(self, argv: list[bytes], here: int | None) -> bool:
+        """Put the target's numbers in place of the databases that a command names; return whether it can be done.
+        `here` is the target's database for the command itself. Raises UserError."""
+        for at in _database_positions(argv):
+            other = self._selection.database(int(argv[at]))
+            if (other is None) != (here is None):
+                self._on_refused(argv, "of its databases only one is brought")
+                return False
+            if other is not None:
+                argv[at] = b"%d" % other
+                if other not in self._databases:
+                    self._see_that_there_is(other)
+        return True
 
     def _hand_over(self, found: dict[int, list[Command]], end: int) -> None:
         """Have each shard do its commands of a change, unless it has done them before."""
