@@ -107,3 +107,13 @@ def test_a_key_goes_from_database_to_database_as_these_are_mapped(done: list[Any
     changing = do(done, Selection([(0, 4), (3, 5)], ()), *lines)
     assert done == [[b"4 MOVE a 5", b"5 COPY a aa db 4 REPLACE"]]
     assert [error.rpartition(": ")[2] for error in changing.errors] == ["of its databases only one is brought"] * 2
+
+
+def test_an_import_that_goes_on_sets_no_marker_back(done: list[Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    """The second shard is ahead. If its marker named an earlier place, the next attempt would do changes twice."""
+    monkeypatch.setattr("redraft.cli.transfer.change_lane.ChangeLane.note", lambda _, place: done.append(place))
+    changing = Changing(lambda: Node(done), Shards(done), Selection((), ()), print, done=[10, 30])  # type: ignore[arg-type]
+    changing.do(Change([(0, [b"FLUSHDB"]), (0, [b"INCR", b"a"]), (0, [b"INCR", b"b"])], 20), b"20")
+    assert done == [[b"0 INCR a"], b"20"], "the second shard would lose what it has done since FLUSHDB"
+    changing.note(b"30", 30)
+    assert done[2:] == [b"30", b"30"]

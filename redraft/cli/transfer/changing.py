@@ -112,7 +112,8 @@ class Changing:
                 found.setdefault(0, []).append((database, argv))
             elif not positions:
                 self._hand_over(found, change.end)
-                self._do_everywhere(database, argv)
+                if change.end > max(self._done):  # else an earlier attempt did it, before any shard went on
+                    self._do_everywhere(database, argv)
                 concerns_all = True
             elif here is not None:
                 for part in self._parts(argv, positions):
@@ -121,7 +122,7 @@ class Changing:
         self._place = place
         self._hand_over(found, change.end)
         if concerns_all and place:
-            self.note(place)
+            self.note(place, change.end)
 
     def _map_databases(self, argv: list[bytes], here: int | None) -> bool:
         """Put the target's numbers in place of the databases that a command names; return whether it can be done.
@@ -146,11 +147,13 @@ class Changing:
                 self._lanes[index].add(commands, self._place)
         found.clear()
 
-    def note(self, place: bytes) -> None:
-        """Have all markers name a place, once all is done up to there. Raises UserError."""
+    def note(self, place: bytes, offset: int) -> None:
+        """Wait until all is done up to `offset`, and set the markers to `place`, which encodes that offset. A shard
+        that came further in an earlier attempt keeps its marker. Raises UserError."""
         self.finish()
-        for lane in self._lanes:
-            lane.note(place)
+        for lane, done in zip(self._lanes, self._done, strict=True):
+            if offset >= done:
+                lane.note(place)
 
     def _parts(self, argv: list[bytes], positions: list[int]) -> list[list[bytes]]:
         """Split a command into one command per key, if these have the same effect."""

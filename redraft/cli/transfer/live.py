@@ -81,7 +81,7 @@ class LiveImport:
             else:
                 told = self._load(shards, existing)
                 place = Place(self._link.id, self._link.began_at, 0)
-                changing.note(place.encode(shards))
+                changing.note(place.encode(shards), place.offset)
             with self._ends_when_asked():
                 self._follow(changing, shards, place, pause_seconds)
             changing.close()
@@ -146,7 +146,7 @@ class LiveImport:
         def maybe_note() -> None:
             nonlocal noted_at
             if time.monotonic() - noted_at > bookmark.NOTE_SECONDS and not changes.is_inside:
-                changing.note(here())
+                changing.note(here(), stream.offset)
                 noted_at = time.monotonic()
 
         while until is None or stream.offset < until:
