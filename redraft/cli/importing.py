@@ -22,6 +22,7 @@ from redraft.cli.progress import ProgressLine, bar
 from redraft.cli.scratch import scratch
 from redraft.cli.transfer import report
 from redraft.cli.transfer.changing import Changing, marker_name
+from redraft.cli.transfer.deadlines import Deadlines
 from redraft.cli.transfer.live import LiveImport
 from redraft.cli.transfer.loading import KEEP, NOT_ALL, Loading, add_existing, see_that_it_fits
 from redraft.cli.transfer.saved import Saved
@@ -101,17 +102,24 @@ def _import_files(options: argparse.Namespace, reach: Reacher, selection: Select
     see_that_it_fits(reach, options.existing, saved.databases, can_keep=not saved.commands)
     shards = Shards(reach)
     loading = Loading(reach, shards, options.existing, line, saved.found.keys.total(), saved.part)
-    loading.load(saved.records())
+    deadlines, records = Deadlines(), saved.records()
+    if saved.commands:
+        records = ((database, deadlines.postpone_record(record)) for database, record in records)
+    loading.load(records)
     told |= report.of_loading(loading)
     undone = 0
     if saved.commands:
         changing = Changing(reach, shards, selection, lambda sentence: line.say(f"redraft: {sentence}"))
         for number, change in enumerate(saved.changes()):
+            for _, argv in change.commands:
+                deadlines.postpone_command(argv)
             changing.do(change)
             if number % SHOWN_CHANGES == 0:
                 line.show(f"executing {_percent(changing.commands / saved.commands)}, {changing.commands:,} commands")
         changing.finish()
         changing.close()
+        line.show("setting times to live")
+        deadlines.restore(reach, saved.databases | changing.databases)
         line.clear()
         told |= report.of_changing(changing)
         undone = changing.undone

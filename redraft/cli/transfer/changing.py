@@ -68,8 +68,8 @@ class Changing:
         self._selection = selection
         self._matches = selection.matches
         self._takes_all = selection.is_whole and shards.count == 1
-        self._databases: set[int] = set()
-        """The databases that the target is known to have."""
+        self.databases: set[int] = set()
+        """The target's databases that commands have used; it is known to have them."""
         name = name or marker_name(secrets.token_bytes())
         self._done = done or [-1] * shards.count
         self._place = b""
@@ -98,7 +98,7 @@ class Changing:
                 continue
             if name == b"FUNCTION" and len(argv) == LOAD_WORDS and argv[1].upper() == b"LOAD":
                 argv.insert(2, b"REPLACE")  # the target may have it from an earlier attempt
-            if here is not None and here not in self._databases:
+            if here is not None and here not in self.databases:
                 self._see_that_there_is(here)
             try:
                 declared = TABLE.lookup(argv)
@@ -109,6 +109,9 @@ class Changing:
             if not self._map_databases(argv, here):
                 continue
             if self._takes_all:
+                for word in argv[1:] if name == b"SWAPDB" else ():
+                    if word.isdigit():
+                        self._see_that_there_is(int(word))
                 found.setdefault(0, []).append((database, argv))
             elif not positions:
                 self._hand_over(found, change.end)
@@ -134,7 +137,7 @@ class Changing:
                 return False
             if other is not None:
                 argv[at] = b"%d" % other
-                if other not in self._databases:
+                if other not in self.databases:
                     self._see_that_there_is(other)
         return True
 
@@ -204,7 +207,7 @@ class Changing:
     def _see_that_there_is(self, database: int) -> None:
         with self._reach() as node:
             see_database(node, database)
-        self._databases.add(database)
+        self.databases.add(database)
 
     def _on_refused(self, argv: list[bytes], text: str) -> None:
         self.undone += 1

@@ -53,6 +53,8 @@ class RdbSource:
         self._selection = selection
         self.now_ms = time.time_ns() // 1_000_000
         """Whose time was over then is not brought."""
+        self.keeps_expired = False
+        """Whether those keys are brought all the same, since commands follow that may give them more time."""
         self.part = 0.0
         """How much of it was read, this time."""
         self._progress: Callable[[float], None] = lambda part: None
@@ -116,7 +118,7 @@ class RdbSource:
             if isinstance(record, Key | LargeKey):
                 if database is None or not (matches is None or matches(record.name)):
                     continue
-                if record.deadline_ms is not None and record.deadline_ms <= now_ms:
+                if record.deadline_ms is not None and record.deadline_ms <= now_ms and not self.keeps_expired:
                     found.over += 1
                 else:
                     yield database, record

@@ -32,11 +32,14 @@ class Saved:
                 log = AppendOnlyFile(file, begin, is_last=file == files[-1])
                 log.look(progress)
                 self.logs.append(log)
+        self.commands = sum(log.commands for log in self.logs)
+        if self._rdb is not None and self.commands and self.found.over:
+            self._rdb.keeps_expired = True
+            self.found = self._rdb.look(progress)
         there = {number for log in self.logs for number in log.databases}
         here = {selection.database(number) for number in there}
         self.databases = {*self.found.keys, *(number for number in here if number is not None)}
         """The target's databases that receive something."""
-        self.commands = sum(log.commands for log in self.logs)
 
     def part(self) -> float:
         """The fraction of the RDB file that has been read; 1 if there is none."""
