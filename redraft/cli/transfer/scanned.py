@@ -56,9 +56,12 @@ class Scanned:
 
     def _libraries(self, node: NodeClient) -> list[Library]:
         try:
-            codes = functions.load(node("FUNCTION", "DUMP"))
-        except (RefusedError, PayloadError):  # it is older than functions, or newer than we know
+            # The seal of a newer Redis names a version that is refused here, though its libraries look the same.
+            codes = functions.load(payload.seal(node("FUNCTION", "DUMP")[: -payload.SEAL_BYTES]))
+        except RefusedError:  # the source is older than functions, or its host does not offer them
             return []
+        except PayloadError as error:
+            raise UserError(f"redraft: the source's functions cannot be read: {error}", exit_code=4) from error
         self.found.libraries = len(codes)
         return list(map(Library, codes))
 
