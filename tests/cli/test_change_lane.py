@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
+import pytest
+
+from redraft.cli.client import RefusedError
 from redraft.cli.transfer.change_lane import ChangeLane
 from redraft.resp.client import ErrorReply
 
@@ -37,3 +41,14 @@ def test_a_batch_of_which_everything_is_refused_is_over() -> None:
         lane.wait()
     assert errors == [[b"NEW", b"a"]]
     assert (len(node.sent), node.replies) == (2, [])
+
+
+def test_a_node_that_cannot_read_the_marker_yet_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("redraft.cli.transfer.change_lane.PAUSE_SECONDS", 0)
+    starting = Mock(side_effect=RefusedError("redraft: LOADING Redis is loading the dataset in memory", exit_code=4))
+    ready = Node(b"OK", b"QUEUED", b"QUEUED", [1, b"OK"])
+    lane = ChangeLane(Mock(side_effect=[starting, ready]), b"marker", print, print)
+    lane.add([(0, [b"INCR", b"a"])], b"")
+    lane.send()
+    lane.wait()
+    assert (len(ready.sent), ready.replies) == (1, [])

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from redraft.cli.client import NO_ANSWER, NodeClient, RefusedError
-from redraft.cli.transfer.lane import AGAIN, HOPELESS
+from redraft.cli.transfer.lane import AGAIN, HOPELESS, is_passing
 from redraft.cli.transfer.target import PATIENCE_SECONDS, PAUSE_SECONDS
 from redraft.errors import UserError
 from redraft.resp.client import ErrorReply
@@ -99,7 +99,7 @@ class ChangeLane:
                 self._node = self._connect()
             self._node(*self._setting())
         except RefusedError as error:
-            if not str(error).removeprefix("redraft: ").startswith(AGAIN):
+            if not is_passing(error):
                 raise
         except UserError as error:
             self._on_lost(error)
@@ -122,7 +122,7 @@ class ChangeLane:
 
     def _on_lost(self, error: UserError) -> None:
         """Raises the error if trying again does not help."""
-        if error.exit_code != NO_ANSWER:
+        if not is_passing(error):
             raise error
         if self._node is not None:
             self._tell(f"the connection is made anew: {str(error).removeprefix('redraft: ')}")

@@ -16,8 +16,8 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
-from redraft.cli.client import NO_ANSWER, NodeClient, Reacher, RefusedError
-from redraft.cli.transfer.lane import AGAIN
+from redraft.cli.client import NodeClient, Reacher, RefusedError
+from redraft.cli.transfer.lane import is_passing
 from redraft.cli.transfer.target import PATIENCE_SECONDS, PAUSE_SECONDS
 from redraft.errors import UserError
 from redraft.integers import parse_int64
@@ -85,8 +85,7 @@ def _restore_database(reach: Reacher, database: int) -> None:
                     advanced_at = time.monotonic()
                 return
         except UserError as error:
-            passes = error.exit_code == NO_ANSWER or str(error).removeprefix("redraft: ").startswith(AGAIN)
-            if not passes or time.monotonic() - advanced_at > PATIENCE_SECONDS:
+            if not is_passing(error) or time.monotonic() - advanced_at > PATIENCE_SECONDS:
                 advice = "not all keys have their times to live: empty the target, and begin anew"
                 raise UserError(f"{error}; {advice}", error.exit_code) from error
             time.sleep(PAUSE_SECONDS)

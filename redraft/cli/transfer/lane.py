@@ -14,6 +14,7 @@ from collections.abc import Callable
 from socket import socket
 from typing import Protocol
 
+from redraft.cli.client import NO_ANSWER
 from redraft.errors import UserError
 from redraft.resp.client import NOTHING, BadReplyError, ErrorReply, ReplyReader
 from redraft.shard.entry import pack
@@ -27,6 +28,11 @@ AGAIN = ("MOVED", "ASK", "CLUSTERDOWN", "UNKNOWN", "LOADING", "TRYAGAIN", "MASTE
 
 HOPELESS = ("OOM", "NOPERM", "NOAUTH", "READONLY", "MISCONF")
 """Begin the errors that all further commands would bring, too."""
+
+
+def is_passing(error: UserError) -> bool:
+    """Whether trying again may help: the node did not answer, or cannot do it just now."""
+    return error.exit_code == NO_ANSWER or str(error).removeprefix("redraft: ").startswith(AGAIN)
 
 
 class BrokenLaneError(Exception):
