@@ -13,7 +13,7 @@ from pathlib import Path
 from redraft.cli.offline import confirm, opened
 from redraft.cli.parser import Parser
 from redraft.cli.repairing import Found, make_anew, members_of
-from redraft.errors import UserError
+from redraft.errors import UserError, reason_of
 from redraft.ids import FIRST_SHARD_GROUP
 from redraft.keyspace.image_keys import key_of, slot_of
 from redraft.resp.quoting import quoted
@@ -51,14 +51,29 @@ def run(arguments: list[str]) -> int:
             print(_report(directory, found), end="")
             confirm(CONFIRMATION, yes=options.yes)
             kept = path.with_name(f"{path.name}.damaged-{time.strftime('%Y%m%d-%H%M%S')}")
-            path.rename(kept)
-            new.rename(path)
+            _replace(path, new, kept)
             sync_directory(path.parent)
         finally:
             for left in (new, scratch):
                 shutil.rmtree(left, ignore_errors=True)
     print(f"{path} has what is left; the old directory is {kept}")
     return 0
+
+
+def _replace(path: Path, new: Path, kept: Path) -> None:
+    """Put `new` in the place of `path`, which becomes `kept`. If that fails or is interrupted, `path` stays as it was:
+    a node that finds nothing there starts without data. Raises UserError."""
+    try:
+        try:
+            path.rename(kept)
+            new.rename(path)
+        finally:
+            if not path.exists():
+                kept.rename(path)
+    except OSError as error:
+        raise UserError(
+            f"redraft: {path} cannot be replaced: {reason_of(error)}. Copy it to another place, and repair the copy"
+        ) from error
 
 
 def _require_alone(directory: StoppedDirectory, scratch: Path) -> None:

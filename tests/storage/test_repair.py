@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import random
 import shutil
 from collections.abc import Callable
@@ -217,3 +218,23 @@ def test_a_member_of_a_cluster_is_not_repaired(directory: Path, repair: Callable
 def test_a_running_nodes_directory_is_refused(open_node: Callable[..., Any], repair: Callable[..., Any]) -> None:
     node = open_node()
     assert repair(node.path, "--yes")[0] == 3
+
+
+@pytest.mark.parametrize("refused", ["data", "data.repaired"])
+def test_a_directory_that_cannot_be_replaced_stays_where_it_is(
+    directory: Path, repair: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, refused: str
+) -> None:
+    """As a mount point cannot. If nothing were left in its place, the node's next start would have no data."""
+    rename = Path.rename
+
+    def refuse(path: Path, target: Path) -> Path:
+        if path.name == refused:
+            raise OSError(errno.EBUSY, "Device or resource busy")
+        return rename(path, target)
+
+    flip(next((directory / IMAGE).glob("*.sst")), 0.3)
+    before = everything(directory)
+    monkeypatch.setattr(Path, "rename", refuse)
+    status, said = repair(directory, "--yes")
+    assert (status, "Device or resource busy" in said) == (1, True)
+    assert everything(directory) == before
