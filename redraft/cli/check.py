@@ -15,7 +15,7 @@ import uuid
 from redraft.cli.client import Reacher, add_node_options, tls_of
 from redraft.cli.parser import Parser
 from redraft.errors import UserError
-from redraft.resp.client import NOTHING, ErrorReply, ReplyReader
+from redraft.resp.client import ErrorReply
 from redraft.shard.entry import pack
 
 VALUE_BYTES = 100
@@ -69,7 +69,6 @@ def _writes(reach: Reacher, clients: int, seconds: float) -> list[float]:
     try:
         with selectors.DefaultSelector() as selector:
             said = [0.0] * clients
-            readers = [ReplyReader() for _ in nodes]
             for number, node in enumerate(nodes):
                 selector.register(node.detach(), selectors.EVENT_READ, number)
                 said[number] = time.monotonic()
@@ -78,9 +77,7 @@ def _writes(reach: Reacher, clients: int, seconds: float) -> list[float]:
             while under_way:
                 for key, _ in selector.select():
                     number = key.data
-                    readers[number].feed(nodes[number].detach().recv(1 << 12))
-                    if (reply := readers[number].next()) is NOTHING:
-                        continue
+                    reply = nodes[number].read()
                     if isinstance(reply, ErrorReply):
                         raise UserError(f"redraft: a write was refused: {reply}")
                     now = time.monotonic()
