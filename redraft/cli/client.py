@@ -107,6 +107,8 @@ class NodeClient:
             self._socket = socket.create_connection((host, port), timeout)
             if context is not None:
                 self._socket = context.wrap_socket(self._socket, server_hostname=host)
+        except UnicodeError as error:
+            raise UserError(f"redraft: '{host}' is no name of a host", exit_code=2) from error
         except OSError as error:
             text = f"redraft: no node answers at {address}: {error.strerror or error}"
             raise UserError(text, exit_code=NO_ANSWER) from error

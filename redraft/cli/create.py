@@ -72,7 +72,7 @@ def _check(parser: Parser, addresses: list[str]) -> None:
     for address, host in zip(addresses, hosts, strict=True):
         try:
             known = socket.getaddrinfo(host, split_address(address)[1], type=socket.SOCK_STREAM)
-        except OSError:
+        except (OSError, UnicodeError):
             continue  # whoever connects to it says so
         found = {place for *_, place in known}
         if found & places:

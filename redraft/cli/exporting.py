@@ -41,10 +41,12 @@ def run(words: list[str]) -> int:
     add_node_options(parser)
     parser.add_argument("--json", action="store_true", help="the report as JSON")
     options = parser.parse_args(words)
+    path = Path(options.rdb)
+    if os.path.isdir(path) or os.path.isfile(path.parent):
+        raise UserError(f"redraft: {path} is no place for a file")
     reach = Reacher(options.node_address, options.password, tls_of(parser, options))
     owners = _owners(reach)
     shards = Shards(reach)
-    path = Path(options.rdb)
     part = path.with_name(f"{path.name}.part")
     line = ProgressLine(tells_when_piped=True)
     began = time.monotonic()

@@ -36,8 +36,8 @@ def run(arguments: list[str]) -> int:
     parser.add_argument("--yes", action="store_true", help="do it without asking")
     options = parser.parse_args(arguments)
     path = Path(options.dir).resolve()
-    new, scratch = path.with_name(path.name + ".repaired"), path.with_name(path.name + ".scratch")
     with opened(str(path)) as directory:
+        new, scratch = path.with_name(path.name + ".repaired"), path.with_name(path.name + ".scratch")
         for left in (new, scratch):
             if left.exists():
                 raise UserError(f"redraft: {left} is in the way, perhaps of a repair that was broken off: remove it")

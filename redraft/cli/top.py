@@ -5,6 +5,7 @@ Where no person looks on, it is shown once. Exit status: as that of `redraft hea
 
 from __future__ import annotations
 
+import math
 import sys
 import time
 from collections import Counter
@@ -32,6 +33,8 @@ def run(words: list[str]) -> int:
     parser.add_argument("--every", type=float, default=2.0, metavar="SECONDS", help="(default %(default)s)")
     add_node_options(parser)
     options = parser.parse_args(words)
+    if not 0 < options.every < math.inf:
+        parser.error("--every is more than 0")
     reach = Reacher(options.node_address, options.password, tls_of(parser, options))
     while True:
         found, lines = _look(reach)

@@ -22,7 +22,7 @@ from msgspec import structs
 from redraft.cluster.config_group import decode_proposal
 from redraft.cluster.slot_moves import RefusedError
 from redraft.cluster.table import Table
-from redraft.errors import UserError
+from redraft.errors import UserError, reason_of
 from redraft.ids import CONFIG_GROUP, NO_NODE, GroupId, Index, NodeId
 from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
 from redraft.server.recovery import complete_recovery
@@ -58,7 +58,11 @@ class RestoredShard(NamedTuple):
 
 def require_empty(path: Path) -> None:
     """Raises UserError if there is something in a directory that is to be made."""
-    if path.exists() and any(path.iterdir()):
+    try:
+        is_used = path.exists() and any(path.iterdir())
+    except OSError as error:
+        raise UserError(f"redraft: {path}: {reason_of(error)}") from error
+    if is_used:
         raise UserError(f"redraft: {path} is not empty")
 
 

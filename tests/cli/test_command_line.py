@@ -14,6 +14,8 @@ import pytest
 from redraft.addresses import split_address
 from redraft.cli.cluster import COMMANDS
 from redraft.cli.main import MODULES
+from redraft.errors import UserError
+from redraft.server.restoring import require_empty
 
 MISTAKES = [
     (("server", "--bogus", "1"), "Bad directive or wrong number of arguments"),
@@ -182,3 +184,26 @@ def test_ctrl_c_ends_a_node_that_waits_for_its_cluster_without_a_traceback(tmp_p
         assert "waiting until redraft cluster create names this node" in node.stdout.readline()
         node.send_signal(signal.SIGINT)
         assert (node.stdout.read(), node.wait()) == ("", 130)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "backup --to file", "backup --to file/below", "export --rdb .", "status -a a..b", "cluster create a..b",
+        "import redis://127.0.0.1:1 --spool missing", "top --every -1", "repair /",
+    ],
+)  # fmt: skip
+def test_a_path_or_a_host_that_cannot_be_is_no_traceback(
+    line: str, redraft: Callable[..., Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "file").write_bytes(b"")
+    done = redraft(*line.split())
+    assert done.status in (1, 2)
+    assert "redraft" in done.err
+
+
+def test_a_file_is_no_place_for_a_new_directory(tmp_path: Path) -> None:
+    (tmp_path / "file").write_bytes(b"")
+    with pytest.raises(UserError, match="file: Not a directory"):
+        require_empty(tmp_path / "file")

@@ -147,7 +147,8 @@ class Store:
         """The store's location as the user gave it."""
         self.segment_bytes = segment_bytes or SEGMENT_BYTES
         if makes:
-            make_directory(path)
+            with explained(path):
+                make_directory(path)
         elif not path.is_dir():
             raise UserError(f"redraft: there is no directory {path}")
         self.path = path
