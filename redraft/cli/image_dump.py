@@ -108,11 +108,6 @@ class _Dump:
 
     def _show_image(self, group: GroupId, image: ImageReader) -> None:
         meta = image.meta()
-        installs = self._directory.installs_snapshot(group)
-        if installs and not self._options.json:
-            print(
-                f"group {group}: a snapshot was being installed when the node stopped: its next start goes on with it"
-            )
         if meta is None:
             self._tell_nothing(group)
             return

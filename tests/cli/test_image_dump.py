@@ -221,6 +221,7 @@ def test_an_empty_image_and_an_installation_under_way_are_told(path: Path, redra
             each.close()
     assert "nothing was flushed yet, everything is in the log" in redraft("image", "dump", path).out
     (path / "shard-1" / "INSTALL").write_bytes(b"")
+    assert redraft("image", "dump", path).out.count("its next start goes on with it") == 1
     shutil.rmtree(path / "shard-1" / "image")
     ended = redraft("image", "dump", path)
     assert ended.status == 1
