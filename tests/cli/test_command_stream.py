@@ -52,7 +52,7 @@ def test_noise_is_refused_or_left(noise: bytes, begins: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    "data", [b"PING\r\n", b"$3\r\nabc\r\n", b"*x\r\n", b"*1\r\n+OK\r\n", b"*99999999\r\n", b"\0" * 99]
+    "data", [b"PING\r\n", b"$3\r\nabc\r\n", b"*x\r\n", b"*1\r\n+OK\r\n", b"*9999999999\r\n", b"\0" * 99]
 )
 def test_what_is_no_command_is_named_with_its_place(data: bytes) -> None:
     with pytest.raises(BadStreamError) as refusal:
@@ -85,3 +85,9 @@ def test_a_transaction_is_one_change_and_each_command_has_its_database() -> None
     assert changes.is_inside
     with pytest.raises(BadStreamError):
         changes.take([b"SELECT", b"x"], 11)
+
+
+def test_a_command_may_have_more_than_a_million_words() -> None:
+    """Redis 7 takes it from a client, and logs it as it came."""
+    stream = stream_of(b"*2000000\r\n$4\r\nSADD\r\n", 16)
+    assert (list(stream.commands()), stream.left) == ([], 20)

@@ -14,12 +14,11 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from redraft.errors import UserError
+from redraft.resp.strict import MULTIBULK_MAX
 
 CHUNK_BYTES = 1 << 20
 HEAD_MAX = 64
 """A count takes less."""
-WORDS_MAX = 1 << 20
-"""Redis takes no more from a client."""
 WORD_MAX = 512 << 20
 NOTE = b"#"
 
@@ -85,7 +84,7 @@ class CommandStream:
             if end < 0:
                 raise _MoreError(1)
             return [], end + 2
-        count, at = self._number(data, at, b"*", WORDS_MAX)
+        count, at = self._number(data, at, b"*", MULTIBULK_MAX)
         argv = []
         for _ in range(count):
             size, at = self._number(data, at, b"$", WORD_MAX)
