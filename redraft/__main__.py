@@ -1,7 +1,8 @@
 """The way into the command `redraft`, which is `python -m redraft` as well.
 
 Loading what a node is made of takes a moment, in which a person may press Ctrl-C. Nothing is begun then that must be
-ended in order, so the process dies of the signal without a word. So it does in the moment after the command is done.
+ended in order, so the process dies of the signal without a word. The same holds in the moment after the command is
+done.
 """
 
 import signal

@@ -1,8 +1,8 @@
 """Time, handed in: what lies below the server never reads a clock of its own.
 
-A `Clock` gives wall time, which is shown to people, and is one voice in what the time of the state follows
-(`node.clocks`); and monotonic time, by which everything is measured that lasts. The simulator hands in a virtual clock;
-`server.app` hands in `SystemClock`.
+A `Clock` gives wall time, which is shown to people, and is this node's vote on the time of the replicated state
+(`node.clocks`); and monotonic time, which measures all durations. The simulator hands in a virtual clock; `server.app`
+hands in `SystemClock`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,8 @@ from functools import partial
 from typing import Protocol
 
 _STEADY = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""Linux's goes on while the machine sleeps, as CLOCK_MONOTONIC does not: a lease is over when a laptop wakes up."""
+"""Linux's CLOCK_BOOTTIME goes on while the machine sleeps, and CLOCK_MONOTONIC does not: a lease is over when a laptop
+wakes up."""
 
 
 class Clock(Protocol):
@@ -38,4 +39,4 @@ class SystemClock:
         return time.time_ns() // 1000
 
     monotonic_ns = staticmethod(partial(time.clock_gettime_ns, _STEADY))
-    """Without a frame of Python's: each command and each step of a tick is timed."""
+    """A partial of a C function costs no Python call, which matters: each command and each step of a tick is timed."""

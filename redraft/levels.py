@@ -1,10 +1,10 @@
-"""Feature levels: what every version of redraft can do that runs in a cluster.
+"""Feature levels: a cluster uses only what the versions of all its nodes know.
 
 A cluster is upgraded a node at a time, and meanwhile two versions execute one log. So what an older version would not
 know (a command, another form of an entry, of a message between nodes or of a change of the config table) is given the
-next level here, and is refused until the cluster is at that level. It rises by itself, once each node has announced a
-version that knows the level (`cluster.changes.Rise`), and never falls: from then on an older version is not admitted,
-and one that is started again on its old directory stops and says why.
+next level here, and is refused until the cluster is at that level. The cluster's level rises by itself, once each node
+has announced a version that knows the level (`cluster.changes.Rise`), and never falls: from then on an older version is
+not admitted, and one that is started again on its old directory stops and says why.
 
 Level 1 is the first. Level 2 has introductions (`node.peer_greeting`). Level 3 has the sizes of a stream's nodes among
 the replicated thresholds (`values.thresholds`). Level 4 has scripts and functions. Level 5 has evictions that are told

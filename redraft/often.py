@@ -1,8 +1,8 @@
-"""Log lines about what others bring about, who can do it a thousand times a second: each is written once a minute, and
-says how often it would have been written since.
+"""A rate limit for log lines that clients or other nodes can cause a thousand times a second: each is written at most
+once a minute, and says how often it was left out since.
 
-What a line is about (a node, a kind of client) tells it from others of the same text. Only the newest that were written
-are remembered, so that nobody fills the memory either.
+What a line is about (a node, a kind of client) distinguishes it from others of the same text. Only the last `MOST_KEPT`
+lines are remembered, so that memory is bounded, too.
 """
 
 from __future__ import annotations

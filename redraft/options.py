@@ -43,9 +43,9 @@ class Option:
     """One option.
 
     `default` is written as in a file. `mutable` says whether CONFIG SET may change it. CONFIG GET tells a `hidden`
-    option only when it is asked for by its whole name. `inert` says why the option has no effect; empty where it has.
-    A `settled` value cannot change either, but CONFIG SET may say it: Redis lets it change, or has no such option.
-    A `volatile` value is the name of a file whose contents matter: to set it to what it is has them read again.
+    option only when it is asked for by its whole name. `inert` says why the option has no effect; empty where it has. A
+    `settled` value cannot change, but CONFIG SET accepts the value that it has: Redis lets it change, or has no such
+    option. A `volatile` value is the name of a file whose contents matter: to set it to what it is has them read again.
     """
 
     name: str

@@ -31,8 +31,8 @@ def key_slot(key: bytes) -> Slot:
 
 
 def maybe_pattern_slot(pattern: bytes) -> Slot | None:
-    """The slot of all keys that a pattern makes by what stands in place of its star, where a hash tag before that says
-    so; else None.
+    """The slot of all keys that result when a pattern's star is replaced, if a hash tag before the star fixes it; else
+    None.
 
     >>> maybe_pattern_slot(b"{user1000}.*") == key_slot(b"user1000"), maybe_pattern_slot(b"user1000.*")
     (True, None)
@@ -96,7 +96,7 @@ def bits_of(ranges: SlotRanges) -> int:
 
 
 def ranges_in(bits: int) -> SlotRanges:
-    """The ranges that such a number is of.
+    """The ranges of the slots whose bits are set: the inverse of `bits_of`.
 
     >>> ranges_in(bits_of(((0, 2), (5, 5))) & ~bits_of(((1, 1),)))
     ((0, 0), (2, 2), (5, 5))

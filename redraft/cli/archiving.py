@@ -1,5 +1,5 @@
-"""What a server with the option archive-log runs beside itself (`server/archive.py`): `redraft backup --follow`, which
-the server tells what to do, and which tells the server how it goes.
+"""The process that a server with the option archive-log runs beside itself (`server/archive.py`). It does what `redraft
+backup --follow` does, reads its orders from standard input, and reports to the server on standard output.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ DAY_SECONDS = 24 * 3600
 PATIENCE_SECONDS = 10.0
 """How long the previous leader may take to end its archiving process."""
 END_SECONDS = 2.0
-"""How long it may take to end in order."""
+"""How long this process may take to end cleanly, before it exits by force."""
 
 
 class _ServerTls(NamedTuple):
@@ -58,7 +58,7 @@ class _Teller(Teller):
 
 
 def main() -> int:
-    """Archive as the server says, until it says no more; the exit status."""
+    """Archive as the server orders, until the server closes standard input; return the exit status."""
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell may have had the server ignore it
     source = sys.stdin.buffer
     (size,) = LENGTH.unpack(source.read(LENGTH.size))
@@ -95,8 +95,8 @@ def _tell(told: Told) -> None:
 
 
 def _end_with_server() -> None:
-    """Wait until the server has no more use for this process, then end it: in order, or if that takes long, at once.
-    (Whatever is written is whole before it counts.)"""
+    """Wait until the server closes standard input, then end this process: cleanly, or by force if that takes long.
+    Force does no harm, since a file or a record counts only once it is whole."""
     os.read(sys.stdin.fileno(), 1)
     os.kill(os.getpid(), signal.SIGINT)
     time.sleep(END_SECONDS)

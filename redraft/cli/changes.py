@@ -1,11 +1,12 @@
 """`redraft changes SHARD`: the committed writes of a shard, in the order of its log.
 
-Whoever keeps the index of the last line that it has dealt with, and goes on with `--from` the next one, gets each
-change exactly once, unless the nodes lose some (by a power cut without `appendfsync always`, or since their disks are
-put back to older copies): then others come in their places. So when this command follows the log, it checks on each new
-connection that the last change it printed is still there.
+A consumer that keeps the index of the last entry that it has dealt with, and goes on with `--from` the next one, gets
+each change exactly once, unless the nodes lose some (by a power cut without `appendfsync always`, or since their disks
+are put back to older copies): then others come in their places. So when this command follows the log, it checks on each
+new connection that the last change it printed is still there.
 
-Exit status: as that of `redraft status`; 1 if the log has let go of what is asked for, or lost what was told.
+Exit status: as that of `redraft status`; 1 if the nodes have lost a change that was printed; 4 if the log no longer has
+the entries that are asked for.
 """
 
 from __future__ import annotations
@@ -65,8 +66,8 @@ def run(arguments: list[str]) -> int:
 
 
 def _has(node: NodeClient, shard: int, last: list[Any]) -> bool:
-    """Whether a node has the last change that was told, or has let go of it; False where it is not so far yet. Raises
-    UserError where there is another one in its place."""
+    """Whether a node has the last change that was printed, or has truncated its log beyond it; False if the node's log
+    has not reached it yet. Raises UserError where there is another one in its place."""
     try:
         found = node("REDRAFT", "CHANGES", str(shard), "FROM", str(last[0]), "COUNT", "1", "BLOCK", str(BLOCK_MS))
     except RefusedError as error:

@@ -1,8 +1,8 @@
-"""`redraft check perf`: what a running cluster can do here, in words.
+"""`redraft check perf`: measure how fast a running cluster takes writes from this machine, and judge the result.
 
-So many clients write small values for some seconds, each the next one when the last is answered. The keys have names of
-their own, and are removed. Exit status: 0 all is well; 1 something is slow, or was refused; 2 the command line is
-wrong; 3 no node answers; 4 the node has refused.
+Several clients write small values for some seconds, each with one write under way at a time. The keys have random
+names, and are deleted afterwards. Exit status: 0 all is well; 1 something is slow, or was refused; 2 the command line
+is wrong; 3 no node answers; 4 the node has refused.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Nodes as the command line talks to them: one command, one reply.
 
-Whoever gives the addresses of several nodes is answered by the first that is there, and told of those that are not.
+Given the addresses of several nodes, the client uses the first that answers, and names the dead ones before it on
+standard error.
 """
 
 from __future__ import annotations
@@ -25,12 +26,12 @@ TIMEOUT_SECONDS = 30.0
 LOOK_SECONDS = 2.0
 """How long to wait for a node that may be dead, if there are others to ask."""
 MEANWHILE_SECONDS = 0.2
-"""Between two looks at how far a command is."""
+"""The interval at which `meanwhile` is called while a reply is awaited."""
 MOST_LOST = 3
-"""After so many nodes that were lost over one command no other is told it: it may be the command's fault."""
+"""When this many nodes were lost during one command, it is sent to no other: the command may be the cause."""
 DEFAULT_PORT = 6379
 PASSWORD_VARIABLE = "REDISCLI_AUTH"
-"""As redis-cli has it: unlike an argument, nobody else on the machine sees it."""
+"""The same variable as redis-cli's. Other users of the machine can see arguments, but not the environment."""
 
 
 NO_ANSWER = 3
@@ -49,11 +50,11 @@ class Encryption(Protocol):
 
 
 class Tls(NamedTuple):
-    """How to speak TLS, by files in PEM; what is empty is not given."""
+    """TLS settings as paths of PEM files; an empty path means none."""
 
     ca: str = ""
-    """Certificates of CAs to believe, whatever name the node's has, as redis-cli does. Without them those of the system
-    are believed, and the name is looked at: strangers have certificates of these, too."""
+    """The CAs to trust. The host name in the node's certificate is not checked then, as in redis-cli. If this is empty,
+    the system's CAs are trusted and the name is checked, since they sign for strangers, too."""
     certificate: str = ""
     key: str = ""
 
@@ -73,7 +74,7 @@ class Tls(NamedTuple):
 
 
 def context_for(ca: str | os.PathLike[str] | None) -> ssl.SSLContext:
-    """What a client of servers needs whose certificates a CA has signed: that of a file, or those of the system.
+    """A client's TLS context that trusts the CAs in the file `ca`, or those of the system if it is None.
 
     From 3.13 on Python checks more than OpenSSL does by itself. It refuses what `openssl req -x509` makes, which
     Redis's clients take, and the CAs of many a Kubernetes. Raises OSError."""
@@ -178,7 +179,7 @@ class NodeClient:
 
 
 def add_node_options(parser: argparse.ArgumentParser) -> None:
-    """Have a command line say which node it is about, and how it is reached."""
+    """Add the options that name the nodes to connect to, and those of `add_access_options`."""
     parser.add_argument(
         "--node-address", "-a", default="127.0.0.1", metavar="HOST[:PORT]",
         help="any node, or several with commas between them: the first that answers is asked",
@@ -187,7 +188,7 @@ def add_node_options(parser: argparse.ArgumentParser) -> None:
 
 
 def add_access_options(parser: argparse._ActionsContainer) -> None:
-    """Have a command line say how nodes let it in."""
+    """Add the options for the password and for TLS."""
     help_text = f"for AUTH; better in the environment, as {PASSWORD_VARIABLE}, or typed when asked"
     parser.add_argument("--password", default="", help=help_text)
     parser.add_argument("--tls", action="store_true", help="the address is that of a tls-port")
@@ -218,8 +219,8 @@ def _listed(addresses: str) -> list[str]:
 
 def reach(addresses: str, password: str, tls: Encryption | None, told: set[str] | None = None) -> NodeClient:
     """A connection to the first node that answers of `HOST[:PORT],HOST[:PORT] …`; those before it are named on standard
-    error, but for what was `told` before. Without a password the environment's is taken, and a person is asked when the
-    node wants one. Raises UserError."""
+    error, unless the same message is in `told` already. An empty password is taken from the environment, or asked for
+    at the terminal if the node wants one. Raises UserError."""
     each = _listed(addresses)
     password = password or os.environ.get(PASSWORD_VARIABLE, "")
     dead = []
@@ -249,8 +250,8 @@ def reach(addresses: str, password: str, tls: Encryption | None, told: set[str] 
 
 
 class Reacher:
-    """Connects again and again to the nodes that a person has named, who is asked for the password once, and told once
-    who is dead. When none of them is left, the other nodes of their cluster do."""
+    """Makes connections to the nodes that the user has named. It asks for the password once, and reports each dead node
+    once. When none of the named nodes answers, it tries the other nodes of their cluster."""
 
     def __init__(self, addresses: str, password: str, tls: Encryption | None) -> None:
         self.addresses = addresses
@@ -277,19 +278,19 @@ class Asked(Protocol):
     """A node or a cluster that answers commands."""
 
     def __call__(self, *words: str | bytes, meanwhile: Callable[[], None] | None = None) -> Any:
-        """Say a command; the answer. Raises RefusedError, UserError."""
+        """Send a command, and return its reply. Raises RefusedError, UserError."""
 
 
 class AnyNode:
     """A cluster, by whichever of its nodes answers; a context manager. Where a node is lost before it has answered, the
-    next one is told the same: so it is only for commands that do no harm when they are said twice."""
+    command is sent to the next one: so this is only for commands that do no harm when they are executed twice."""
 
     def __init__(self, reach: Reacher) -> None:
         """Connect. Raises UserError."""
         self._reach = reach
         self._node = reach()
         self.asked_again = False
-        """Whether a node was lost, which may have done what it was told."""
+        """Whether a command was sent again, after the loss of a node that may have executed it."""
 
     def __call__(self, *words: str | bytes, meanwhile: Callable[[], None] | None = None) -> Any:
         """Send a command to any node that answers, and return the reply. Raises RefusedError, UserError."""
@@ -314,7 +315,8 @@ class AnyNode:
 
 
 def _greet(node: NodeClient) -> None:
-    """See that a node answers, that it lets this client in, and that it answers for the others."""
+    """Check that a node answers, log in if it wants a password, and ask it to proxy commands instead of redirecting
+    them."""
     try:
         node("PING")
     except RefusedError as error:

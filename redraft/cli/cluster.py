@@ -54,7 +54,7 @@ TRANSFER_SECONDS = 10.0
 SHOWN_OF_ASKED = (
     "cluster-id", "node-id", "leader-id", "term", "commit-index", "applied-index", "last-index", "feature-level",
 )  # fmt: skip
-"""What `status` tells of the node that was asked, before all of them."""
+"""The fields of the node that was asked which `status` prints above the table of all nodes."""
 
 COMMANDS = {
     "health": "in a line, and by the exit status, whether a cluster is well (0), degraded (1) or without a leader (2)",

@@ -73,7 +73,7 @@ def _check(parser: Parser, addresses: list[str]) -> None:
         try:
             known = socket.getaddrinfo(host, split_address(address)[1], type=socket.SOCK_STREAM)
         except (OSError, UnicodeError):
-            continue  # whoever connects to it says so
+            continue  # the attempt to connect reports it
         found = {place for *_, place in known}
         if found & places:
             parser.error("a node is named twice")
@@ -85,7 +85,7 @@ def create(addresses: list[str], shards: int, replicas: int, password: str, tls:
     members = ",".join(f"{number}={address}" for number, address in enumerate(addresses, 1))
     nodes: list[NodeClient] = []
     try:
-        for address in addresses:  # all are there before the first is told
+        for address in addresses:  # all nodes must answer before the first is told to found the cluster
             nodes.append(reach(address, password, tls))
             password = password or nodes[-1].password
         for number, (node, address) in enumerate(zip(nodes, addresses, strict=True), 1):

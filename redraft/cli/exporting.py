@@ -77,7 +77,7 @@ def run(words: list[str]) -> int:
 
 
 def _owners(reach: Reacher) -> list[tuple[int, list[bytes]]]:
-    """The slots of each shard. Raises UserError while some are on their way: they might be missed, or be there
+    """The slots of each shard. Raises UserError while slots are being moved: their keys might be missed, or be exported
     twice."""
     with reach() as node:
         table = pairs(node("REDRAFT", "TABLE"))

@@ -34,7 +34,7 @@ SCHEMES = ("redis", "rediss")
 """Without and with TLS."""
 SOURCE_PASSWORD = "REDRAFT_SOURCE_AUTH"
 SHOWN_CHANGES = 1000
-"""Progress is shown after so many."""
+"""Progress is shown each time that this many changes were executed."""
 
 
 def run(words: list[str]) -> int:
@@ -128,7 +128,7 @@ def _import_files(options: argparse.Namespace, reach: Reacher, selection: Select
 
 
 def _source(parser: argparse.ArgumentParser, options: argparse.Namespace) -> Callable[[], NodeClient]:
-    """What connects to the Redis that the command line names; a mistake there ends the process."""
+    """A function that connects to the Redis that the command line names; a mistake there ends the process."""
     if options.dry_run:
         parser.error("--dry-run is for files")
     try:

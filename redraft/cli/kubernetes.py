@@ -16,7 +16,7 @@ from redraft.cli.client import context_for
 from redraft.errors import UserError, reason_of
 
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
-"""Where Kubernetes tells each pod its namespace, its token, and whom to believe."""
+"""Where Kubernetes mounts a pod's namespace, its token, and the certificate of the API server's CA."""
 PATIENCE_SECONDS = 10.0
 
 

@@ -24,7 +24,7 @@ from redraft.settings import Settings
 from redraft.storage.directory import make_directory, read_identity
 
 FILE, PROCESSES_FILE = "local.json", "processes.json"
-"""What the directory of such a cluster has beside those of its nodes, and that of several processes."""
+"""The file with the `Plan`, in the directory of `redraft local` and in that of `redraft server --processes`."""
 WHOSE = {
     FILE: "a cluster of redraft local: start it with that",
     PROCESSES_FILE: "several processes: start them with --processes",
@@ -33,7 +33,7 @@ OWN = (
     "port", "tls-port", "dir", "unixsocket", "node-id", "initial-cluster", "bootstrap", "await-cluster", "join",
     "rejoin", "announce-address", "processes",
 )  # fmt: skip
-"""Options that are each node's own, and said by `redraft local`."""
+"""Options that differ from node to node: `redraft local` sets them, so the user may not."""
 FIRST_PORT = 7001
 MOST_NODES = 99
 
@@ -44,7 +44,7 @@ class Plan(msgspec.Struct, frozen=True):
     ports: list[int]
     """The ports of node 1, node 2 and so on."""
     secret: str
-    """Empty where they have joined a cluster, which has its own."""
+    """The nodes' cluster-secret; empty if they join a cluster, which has its own."""
 
 
 def run(arguments: list[str]) -> int:
@@ -70,7 +70,7 @@ def run(arguments: list[str]) -> int:
     check_whose(path, FILE)
     try:
         make_directory(path)
-        # Who has one of the ports would be taken for the node that is to have it.
+        # Another process that listens on one of the ports would be mistaken for our node.
         plan = make_plan(path / FILE, options.nodes, options.port, lambda ports: check_ports(settings, ports))
     except OSError as error:
         raise StorageError(f"the directory {path} cannot be used: {error.strerror or error}") from error
@@ -89,7 +89,7 @@ def run(arguments: list[str]) -> int:
 
 
 def _settings(words: list[str]) -> Settings:
-    """What the options for all nodes come to. Raises UserError, also where all would have what only one can."""
+    """Parse the options that all nodes get. Raises UserError, also for an option in `OWN`."""
     for name in (word.partition("=")[0].removeprefix("--").lower() for word in words if word.startswith("--")):
         if name in OWN:
             raise UserError(f"redraft: the nodes cannot all have the same {name}: leave it out behind --", exit_code=2)
@@ -102,8 +102,8 @@ def _http_port(settings: Settings, number: int) -> int:
 
 
 def check_whose(path: Path, file: str = "") -> None:
-    """Raise UserError where a directory is of other nodes than those that have `file` there: what is started would have
-    none of their data. Without a file it is for one node."""
+    """Raise UserError if a directory was made by another kind of start: the nodes would not find the data there. `file`
+    names this kind: `FILE`, `PROCESSES_FILE`, or nothing for a single node."""
     for other, whose in WHOSE.items():
         if other != file and os.path.exists(path / other):  # Path.exists may raise PermissionError
             raise UserError(f"redraft: {path} is of {whose}")
@@ -114,8 +114,8 @@ def check_whose(path: Path, file: str = "") -> None:
 def make_plan(
     path: Path, nodes: int | None, port: int | None, check: Callable[[list[int]], None], *, has_secret: bool = True
 ) -> Plan:
-    """What to run; written down at `path` unless `check` raises UserError for the ports, with a secret if new nodes are
-    to have one. Raises UserError, StorageError, OSError."""
+    """Choose the nodes' ports, pass them to `check`, which may refuse them, and write the plan to `path`. A new plan
+    gets a random secret if `has_secret`. Raises UserError, StorageError, OSError."""
     known = _read(path)
     count = nodes if nodes is not None else len(known.ports) if known is not None else 3
     if not 1 <= count <= MOST_NODES:

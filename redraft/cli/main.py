@@ -64,7 +64,7 @@ MODULES = {
     "recover": "recover",
     "repair": "repair",
 }
-"""Loaded when they are called: a server is made of many modules, and who asks one how it is needs few."""
+"""The module of each sub-command. It is imported on demand: a server needs many modules, `redraft status` few."""
 
 
 HELP = ("-h", "--help", "help")
@@ -94,7 +94,7 @@ def main(argv: list[str] | None = None) -> int:
     except BaseExceptionGroup as group:
         if group.split(KeyboardInterrupt)[1] is not None:
             raise
-        return 130  # it has ended tasks of trio
+        return 130  # Ctrl-C has ended tasks of trio
     except BrokenPipeError:
         # Whoever read the output wants no more of it (head, less); the flush at the exit must not complain again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -27,7 +27,8 @@ def replicas(node: Asked, shard: int, nodes: list[int]) -> dict[str, Any]:
 
 
 def promote(node: AnyNode, number: int) -> dict[str, Any]:
-    """Make a learner a voter. Raises UserError, also if it is one already, unless it may have become one by this."""
+    """Make a learner a voter. Raises UserError, also if it is a voter already, unless this call may have promoted it
+    through a node that was lost."""
     try:
         node("REDRAFT", "PROMOTE", str(number))
     except RefusedError as error:
@@ -37,8 +38,8 @@ def promote(node: AnyNode, number: int) -> dict[str, Any]:
 
 
 def rebalance_replicas(node: Asked, watched: Callable[[], AnyNode], *, dry_run: bool) -> list[dict[str, Any]]:
-    """Have replicas moved until all nodes hold as many; what is moved, which is told first. `watched` makes another
-    connection, by which is seen how far it is. Raises UserError."""
+    """Move replicas until all nodes hold equally many. The planned moves are printed first, and returned. `watched`
+    makes a second connection, which polls the progress. Raises UserError."""
     moves = maps(node("REDRAFT", "REBALANCE", "PLAN"))
     if dry_run:
         return moves
@@ -130,9 +131,10 @@ def _insist(
     again: Callable[[dict[str, Any]], None],
     meanwhile: Callable[[], None] | None = None,
 ) -> None:
-    """Ask again until it is done, as long as something goes on: asking twice does no harm, unless somebody else has
-    decided otherwise since. `again` is called with the config table before each time but the first, and may raise
-    UserError; `meanwhile` is called now and then."""
+    """Repeat a REDRAFT command that timed out until it succeeds, as long as the config table keeps changing
+    (`STUCK_SECONDS`): asking twice does no harm, unless somebody else has decided otherwise since. `again` is called
+    with the config table before each time but the first, and may raise UserError; `meanwhile` is called now and
+    then."""
     version, since, is_told = -1, 0.0, False
     while True:
         try:

@@ -1,4 +1,4 @@
-"""How a sub-command reads its words, and explains them."""
+"""The argument parser of the sub-commands."""
 
 from __future__ import annotations
 

@@ -5,8 +5,8 @@ process itself does is to start them, also again, to stop them in order, and to 
 
 Several machines are one cluster as several nodes are: `initial-cluster` names the machines, each with the port of all
 its processes, and `join` any node. Ids go round the machines, so that the first replicas of a shard are on different
-ones: of two machines with two processes each, the first has the nodes 1 and 3. Those that have joined a cluster are who
-their directories say.
+ones: of two machines with two processes each, the first has the nodes 1 and 3. Processes that have joined a cluster
+take their ids from their directories.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ def run(settings: Settings) -> int:
 
 
 def _port(settings: Settings) -> int:
-    """The port that all have, with TLS or without. Raises UserError."""
+    """The port that all processes share: `port` or `tls-port`. Raises UserError."""
     if bool(settings.port) == bool(settings.tls_port):
         raise UserError(
             "redraft: processes have one port together: set port or tls-port, and the other to 0", exit_code=2

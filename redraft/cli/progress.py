@@ -1,6 +1,4 @@
-"""How far something is, on one line that is written over again and again; where no person looks on, a line now and
-then.
-"""
+"""A progress line that is overwritten in place on a terminal. Elsewhere a line can be printed now and then."""
 
 from __future__ import annotations
 
@@ -45,7 +43,7 @@ class ProgressLine:
             print(text, file=sys.stderr, flush=True)
 
     def say(self, sentence: str) -> None:
-        """Say something that stays, unless it was the last thing that was said."""
+        """Print a sentence on a line of its own, unless it repeats the last one."""
         if sentence == self._said:
             return
         self._said = sentence
@@ -53,7 +51,7 @@ class ProgressLine:
         print(sentence, file=sys.stderr, flush=True)
 
     def clear(self) -> None:
-        """Leave the line as it was."""
+        """Erase the progress line."""
         if self._is_shown:
             print("\r\x1b[K", end="", file=sys.stderr, flush=True)
             self._is_shown = False

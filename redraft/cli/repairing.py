@@ -3,8 +3,8 @@
 Theory. The state is the image and then the log's entries behind it. What the image lacks is lost, key by key, and so is
 what an entry did that cannot be read. Its place in the log is kept by an entry that does nothing, so that what stands
 behind it keeps its index; those entries are executed on a state that lacks what is lost (an INCR counts from what is
-left). A node that is its own majority has nobody whom such a log could contradict. A member of a cluster has: it may
-have acknowledged what is lost, so it is not repaired but replaced.
+left). A node that is its own majority has nobody whom such a log could contradict. A member of a larger cluster has: it
+may have acknowledged what is lost, so it is not repaired but replaced.
 
 Nothing is written to the old directory; the new one is whole, and on disk, before it takes the other's place.
 """
@@ -65,7 +65,7 @@ class Found(NamedTuple):
 
 
 def members_of(directory: StoppedDirectory, scratch: Path) -> set[NodeId]:
-    """Every member that the newest configurations name that can be read, and the node itself. Raises StorageError."""
+    """The node itself, and all members in the newest readable configuration of each group. Raises StorageError."""
     own = NodeId(directory.identity.node_id)
     members = {own}
     with ExitStack() as stack:
@@ -151,7 +151,7 @@ def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> Found:
 
 
 def _refusal(log: Path) -> str:
-    """Why a node does not start with this log; empty where it does."""
+    """Why a node would refuse to start with this log; empty if it would start."""
     try:
         LogStore(log).close()
     except StorageError as error:

@@ -90,8 +90,8 @@ def run(words: list[str]) -> int:
 def _make(
     options: argparse.Namespace, path: Path, say: Callable[[str], None], *, only_looks: bool = False
 ) -> str:  # fmt: skip
-    """Make a node's directory of a backup, or see whether that can be done; the backup's name. Raises UserError,
-    StorageError."""
+    """Make a node's directory from a backup, or with `only_looks` check that this can be done; return the backup's
+    name. Raises UserError, StorageError."""
     with opened(options.source) as store:
         return _make_of(store, options, path, say, only_looks=only_looks)
 

@@ -1,4 +1,4 @@
-"""Room for files that a command needs while it runs."""
+"""A temporary directory for files that a command needs while it runs."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """`redraft move`, `moves`, `cancel`, and the slots' part of `redraft rebalance`.
 
-A move is the cluster's: it goes on when the command line that asked for it is broken off, and whoever asks for the same
-again is shown how far it is.
+The cluster carries out a move by itself: it goes on when the command that asked for it is interrupted. Running the same
+command again shows its progress.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ OVER = ("done", "cancelled")
 SLOTS_AT_ONCE = 512
 """So many slots' keys are counted at a time: that takes a leader few milliseconds for each million of its keys."""
 NO_LEADER = ("CLUSTERDOWN", "UNKNOWN")
-"""Begin the answers of a cluster that will have a leader again."""
+"""The error codes of a cluster that has no leader for the moment."""
 
 
 def moves(node: Asked) -> list[dict[str, Any]]:
@@ -34,7 +34,7 @@ def moves(node: Asked) -> list[dict[str, Any]]:
 
 
 def move(node: Asked, slots: str, shard: int, *, waits: bool) -> list[dict[str, Any]]:
-    """Have slots belong to a shard: the moves that bring them there, none where they are its own. Raises UserError."""
+    """Move slots to a shard, and return the moves: none if the shard owns the slots already. Raises UserError."""
     numbers = node("REDRAFT", "MOVE", slots, str(shard))
     if not waits:
         return [each for each in moves(node) if each["id"] in numbers]
@@ -51,7 +51,7 @@ def split(node: Asked, shard: int, *how: str) -> list[dict[str, Any]]:
         if last is None or HAVE_BEGUN not in str(error):
             raise
         refusal = error
-    # It was said twice, since a node was lost, or somebody else has moved slots.
+    # SPLIT was sent twice, since a node was lost, or somebody else has moved slots.
     newer = {*pairs(node("REDRAFT", "TABLE"))["moves"], *(each["id"] for each in moves(node))}
     begun = [each for each in wait(node, {number for number in newer if number > last}) if each["from"] == shard]
     if not begun:
@@ -76,7 +76,7 @@ def cancel(node: Asked, number: int) -> dict[str, Any]:
 
 
 def all_done(over: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Moves that are over. Raises UserError if one was cancelled."""
+    """Return the finished moves `over` as they are. Raises UserError if one was cancelled."""
     for each in over:
         if each["state"] == "cancelled":
             text = f"redraft: move {each['id']} was cancelled: the slots {each['slots']} are where they were"
@@ -85,7 +85,8 @@ def all_done(over: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def wait(node: Asked, numbers: Collection[int]) -> list[dict[str, Any]]:
-    """Wait until moves are over, and show meanwhile how far they are; what is still known of them. Raises UserError."""
+    """Wait until moves are over, and show meanwhile how far they are; return the last known state of each. Raises
+    UserError."""
     line = ProgressLine()
     known: dict[int, dict[str, Any]] = {}
     try:
@@ -211,8 +212,8 @@ def read_ranges(words: list[bytes]) -> SlotRanges:
 
 
 def rebalance_slots(node: Asked, *, by_slots: bool, dry_run: bool) -> list[dict[str, Any]]:
-    """Have slots moved until all shards have about as many keys; what is moved, which is told first. Raises
-    UserError."""
+    """Move slots until all shards have about equally many keys. The planned steps are printed first, and returned.
+    Raises UserError."""
     steps: list[dict[str, Any]] = [
         {"slots": slots_in_words(step.slots), "from": step.source, "to": step.to, "keys": step.keys}
         for step in plan_slots(node, by_slots=by_slots)

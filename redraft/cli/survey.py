@@ -1,9 +1,9 @@
 """All nodes of a cluster asked how they are, and what is wrong with them, for `redraft status` and `redraft health`.
 
 Each node is asked itself, since only it knows how far it is, and whether it leads: one that has just started has heard
-of no leader yet, however well its cluster is. What lies between the nodes the leader tells, or, while nobody leads,
-whoever was asked. With several shards that is the leader of the config group, which every node is of; how far a node is
-behind the leaders of its shards is seen by comparing what they say.
+of no leader yet, however well its cluster is. The leader reports whom it reaches and how far each follower is; while
+nobody leads, the node that was asked first does. With several shards that is the leader of the config group, of which
+every node is a member; how far a node is behind the leaders of its shards is seen by comparing what they say.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Survey(NamedTuple):
     wrong: list[str]
     """What is wrong, in sentences."""
     is_of_one: bool = False
-    """Whether only the node was looked at that was asked."""
+    """Whether the survey covers only the node that was asked."""
 
     def in_a_line(self) -> str:
         """A one-line summary for people."""
@@ -70,7 +70,7 @@ class _Look(NamedTuple):
     """What one node has answered."""
 
     own: Row
-    """How it is; empty if it does not tell."""
+    """Its answer to REDRAFT STATUS; empty if it gave none."""
     silence: str = ""
     """Why the node does not answer."""
     shards: Sequence[Row] = ()
@@ -79,7 +79,7 @@ class _Look(NamedTuple):
     """The members as it knows them."""
 
     def is_leader(self) -> bool:
-        """Whether it leads the group that all nodes are of."""
+        """Whether it leads the group of which all nodes are members."""
         return any(member["role"] == "leader" and member["id"] == self.own["node-id"] for member in self.view)
 
     def leads(self) -> set[int]:
@@ -138,14 +138,15 @@ def _look_at_all(here: Row, known: list[Row], ask: Ask, shards: Sequence[Row] = 
 
 
 def _told_by_leader(known: list[Row], looks: list[_Look]) -> tuple[list[Row], bool]:
-    """The members as their leader tells them, and whether there is one; else as they are `known`. Of two the one leads
-    that hears more: the other one was cut off, and does not know yet that it leads no more."""
+    """The members as their leader tells them, and whether there is one; else as they are `known`. If two nodes claim to
+    lead, the one counts that reaches more members: the other one was cut off, and does not know yet that it leads no
+    more."""
     views = [[*look.view] for look in looks if look.is_leader()]
     return max(views, key=lambda view: sum(member["reachable"] for member in view), default=known), bool(views)
 
 
 def _lags(looks: list[_Look]) -> dict[int, int]:
-    """How many entries each node lacks that a shard's leader has committed: of the shard where it is most."""
+    """For each node, how many committed entries it has not applied, in the shard where it is furthest behind."""
     committed = {
         shard["id"]: shard["commit-index"] for look in looks for shard in look.shards if shard["id"] in look.leads()
     }
@@ -159,8 +160,8 @@ def _lags(looks: list[_Look]) -> dict[int, int]:
 
 
 def survey_here(node: NodeClient) -> Survey:
-    """Look at one node alone: what it is well without, others and a leader, is no fault of its own. Nothing is asked
-    that it would have to ask others."""
+    """Survey one node alone. It counts as well even if other nodes or a leader are missing, and it is asked nothing
+    that it would have to pass on."""
     here = pairs(node("REDRAFT", "STATUS"))
     member = next(each for each in maps(node("REDRAFT", "VIEW")) if each["id"] == here["node-id"])
     wrong = _wrong(member, here, "", has_leader=False)
@@ -170,7 +171,7 @@ def survey_here(node: NodeClient) -> Survey:
 def _row(member: Row, own: Row, another: str) -> Row:
     row = {"id": member["id"], "address": member["address"], "role": member["role"], "answers": int(bool(own))}
     row |= {name: own.get(name) for name in ("term", "commit-index", "applied-index")}
-    # Of who does not answer: how far it was at least.
+    # For a node that does not answer, the leader's match index is a lower bound.
     row["last-index"] = own.get("last-index", member["match-index"])
     row |= {"lag": member["lag"], "state": another or member["state"]}
     row |= {name: member.get(name) for name in ("reachable", "snapshot", "forgetful")}
@@ -208,7 +209,7 @@ def _wrong(member: Row, own: Row, silence: str, *, has_leader: bool) -> list[str
 
 
 def _leaderless(shards: list[Row], looks: list[_Look], rows: list[Row]) -> list[str]:
-    """Which of several shards nobody leads, and why; `shards` are they as the node has them that was asked first."""
+    """Which of several shards nobody leads, and why; `shards` is the answer of the node that was asked first."""
     there = {row["id"]: look for look, row in zip(looks, rows, strict=True) if row["answers"]}
     untold = {row["id"] for look, row in zip(looks, rows, strict=True) if look.silence.startswith(REFUSES)}
     led = {shard["id"] for shard in shards if shard["leader-id"] in untold}

@@ -1,6 +1,6 @@
 """`redraft top`: a cluster as it is now, again and again: its nodes, what they do, and who leads which shards.
 
-Where no person looks on, it is shown once. Exit status: as that of `redraft health`.
+If the output is no terminal, it is printed once. Exit status: as that of `redraft health`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from redraft.cli.tables import lines_of
 from redraft.errors import UserError
 
 CLEAR = "\x1b[H\x1b[J"
-"""To a terminal: begin at the top again."""
+"""The escape sequence that clears a terminal."""
 
 
 def run(words: list[str]) -> int:

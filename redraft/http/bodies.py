@@ -37,7 +37,7 @@ class WholeRequests:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """An ASGI request."""
         left = DRAINED_BYTES if _length(Headers(scope=scope)) <= DRAINED_BYTES else 0
-        is_taken = False  # by a response that looks whether its client is still there
+        is_taken = False  # True while a streaming response awaits `receive` to notice a disconnect
 
         async def take() -> Message:
             nonlocal left, is_taken
@@ -56,6 +56,6 @@ class WholeRequests:
 
 
 def _length(headers: Headers) -> int:
-    """What a client says that it sends; 0 if it does not say it."""
+    """The request's Content-Length; 0 if it has none."""
     length = headers.get("content-length", "")
     return int(length) if length.isdecimal() else 0

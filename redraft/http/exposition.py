@@ -39,7 +39,8 @@ class Metrics:
 
 
 class Labels(dict[tuple[str, ...], str]):
-    """Labels as the formats have them, by names and values: many metrics have those of the same thousand shards."""
+    """A cache of formatted labels, keyed by their names and then their values: many metrics have the labels of the same
+    thousand shards."""
 
     def __missing__(self, key: tuple[str, ...]) -> str:
         names, values = key[: len(key) // 2], key[len(key) // 2 :]
@@ -58,7 +59,7 @@ def shown(family: Family, texts: Labels, *, open_metrics: bool) -> str:
         if isinstance(value, Histogram):
             lines += _histogram(name, inner, value)
         else:
-            # Whether something is so is 1 or 0.
+            # Adding 0 turns a bool into 1 or 0.
             lines.append(f"{name}{{{inner}}} {value + 0!r}\n" if labels else f"{name} {value + 0!r}\n")
     return "".join(lines)
 

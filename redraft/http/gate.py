@@ -1,8 +1,8 @@
-"""Who may come in: the rules of the Redis port, and two of browsers.
+"""Access control: the rules of the Redis port, and two more against attacks through browsers.
 
 * Without a password protected mode keeps out clients on other machines, and else the password is asked for: by basic
   authentication (user `default`) or as a bearer token.
-* A web page that somebody opens may send requests to whatever his machine reaches. So a request that changes something
+* A web page that somebody opens may send requests to whatever the browser reaches. So a request that changes something
   must not come from the page of another site (`Origin`); and in protected mode a name in `Host` must be `localhost`,
   since a stranger's name may be made to lead here (DNS rebinding).
 
@@ -68,7 +68,8 @@ class Gate:
 
 
 def credentials(header: str | None) -> tuple[bytes, bytes]:
-    """User and password of an Authorization header; those of nobody where it has none, or cannot be read."""
+    """User and password of an Authorization header; the default user and no password without a header; both empty if
+    the header cannot be read."""
     if header is None:
         return USER, b""
     scheme, _, word = header.strip().partition(" ")
@@ -83,7 +84,7 @@ def credentials(header: str | None) -> tuple[bytes, bytes]:
 
 
 def _is_own_name(host: str) -> bool:
-    """Whether a Host header names no name that a stranger could own."""
+    """Whether a Host header is `localhost` or an IP address, and so no name that a stranger could own."""
     try:
         name = urlsplit(f"//{host}").hostname or ""
         return name == "localhost" or bool(ipaddress.ip_address(name))

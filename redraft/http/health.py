@@ -13,7 +13,7 @@ from redraft.http.view import NodeView, as_text, ask
 from redraft.resp.client import ErrorReply
 
 _TELLING = (b"STATUS", b"VIEW", b"SHARDS")
-"""What a node tells whatever the others do."""
+"""The subcommands of REDRAFT that a node answers without asking other nodes."""
 
 
 class Health:

@@ -33,7 +33,7 @@ BATCH = b"batch"
 KEYS_LISTED, MOST_LISTED = 100, 1000
 """How many keys a list has if nobody says it, and at most."""
 MOST_SCANS = 100
-"""A list ends after so many looks at up to a thousand keys each, whatever it has found."""
+"""A page ends after this many calls of SCAN, even if it is not full."""
 MOST_WRITES = 10_000
 """Writes of one batch."""
 MOST_SECONDS = 1e9
@@ -85,7 +85,7 @@ class Keys:
         self._node = node
 
     async def one(self, request: Request) -> Response:
-        """What is asked of one key; but PUT /kv/batch is a batch."""
+        """Dispatch a request for one key by its method. `PUT /kv/batch` is a batch of writes instead."""
         answers = {"PUT": self._put, "DELETE": self._delete}
         key = _key(request)
         if request.method == "PUT" and key == BATCH:
@@ -154,7 +154,7 @@ class Keys:
         return JSONResponse({"keys": [quote_from_bytes(key, safe="") for key in keys], "next": following})
 
     async def page(self, prefix: bytes, place: int, limit: int) -> tuple[list[bytes], int | None]:
-        """Keys that begin so, and the place where the next page starts, if there is one. Raises Problem."""
+        """Keys that begin with `prefix`, and the place where the next page starts, if there is one. Raises Problem."""
         pattern = re.sub(rb"([\\*?\[\]])", rb"\\\1", prefix) + b"*"
         found: list[bytes] = []
         for _ in range(MOST_SCANS):

@@ -60,7 +60,8 @@ HEADERS = {
     "x-content-type-options": "nosniff",
     "cache-control": "no-store",
 }
-"""With the policy `no-referrer` browsers would also keep from the gate which page a form is of: `Origin: null`."""
+"""The headers of every page. With the policy `no-referrer` browsers would send forms with `Origin: null`, which
+`gate.Gate` refuses."""
 
 
 def page(here: str, title: str, content: object, status: int = 200) -> Response:

@@ -21,7 +21,7 @@ MOST_ADDRESS_BYTES = 4096
 
 
 class Newcomer(msgspec.Struct, forbid_unknown_fields=True):
-    """A node that waits."""
+    """The body of `POST /members`: the address of a node that waits for a cluster."""
 
     address: str
 
@@ -44,7 +44,8 @@ class Members:
         return JSONResponse(as_text(checked(await ask(self._node, b"REDRAFT", b"MEMBERS"))))
 
     async def add(self, request: Request) -> Response:
-        """Have a node join that waits for a cluster. It does so by itself, and is told among the members then."""
+        """Have a node join that waits for a cluster. It joins by itself after the answer, and then appears among the
+        members."""
         try:
             address = _decode(await read_body(request, MOST_ADDRESS_BYTES)).address
         except (msgspec.DecodeError, UnicodeDecodeError) as error:

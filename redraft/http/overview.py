@@ -1,4 +1,5 @@
-"""The parts of the page that shows how the cluster is. Each has an id, by which the page is told of a new one."""
+"""The parts of the page that shows how the cluster is. Each has an id, by which the page's script replaces it when it
+has changed."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """The pages for people: how the cluster is, its keys, a command line, and what can be done about it.
 
 They need no script. With one, what has changed on the first page comes by itself, as server-sent events. Whoever has
-the node's password may do here what he may do with redis-cli.
+the node's password may do here all that redis-cli allows.
 """
 
 from __future__ import annotations
@@ -27,13 +27,14 @@ from redraft.resp.client import ErrorReply
 STATIC = Path(__file__).with_name("static")
 KINDS = {"page.css": "text/css; charset=utf-8", "page.js": "text/javascript; charset=utf-8"}
 LOOK_SECONDS, LOOKS_IN_A_ROW = 2, 25
-"""How often the first page hears what has changed, and how often on one connection: no request lasts for ever."""
+"""The interval between two updates of the first page, and how many updates one connection carries: no request lasts for
+ever."""
 RETRY_MS = 500
 """After what time the page connects again."""
 KEYS_SHOWN = 50
 MOST_LINE_BYTES = 64 << 10
 MOST_SHOWN = 100_000
-"""Letters of a reply."""
+"""How many characters of a reply are shown."""
 LOOKS = {
     b"string": (b"GETRANGE", b"0", b"4095"),
     b"list": (b"LRANGE", b"0", b"99"),
@@ -66,7 +67,7 @@ ACTIONS = {
         (b"REDRAFT", b"REBALANCE"),
     ),
 }
-"""What can be done: as a person reads it, what it means, and the command."""
+"""The actions that the first page offers: the title, the explanation, and the command of each."""
 
 
 class Pages:
@@ -99,7 +100,7 @@ class Pages:
             await self._node.give_way(LOOK_SECONDS)
 
     async def browse(self, request: Request) -> Response:
-        """Keys that begin so, or one of them with its value."""
+        """The keys that begin with `prefix`, or one of them with its value."""
         prefix, key = raw_query(request, b"prefix"), raw_query(request, b"key")
         field = element("label", joined(("Keys that begin with ", _field("prefix", prefix.decode(errors="replace")))))
         search = element("form", field + element("button", "Look"), action="/browse")

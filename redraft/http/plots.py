@@ -7,7 +7,7 @@ from redraft.metric import Series
 
 HEIGHT = 60
 LEAST_SAMPLES = 30
-"""A plot is as wide as what there is to show, and at first as five minutes."""
+"""A plot's width stands for all its samples, but for at least this many: five minutes."""
 _UNITS = {
     "": ((1e9, "G"), (1e6, "M"), (1e4, "k"), (1, "")),
     "B": ((1 << 30, " GB"), (1 << 20, " MB"), (1 << 10, " kB"), (1, " B")),

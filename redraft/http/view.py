@@ -26,7 +26,7 @@ class NodeView(Protocol):
         """Whether it is in protected mode, and has no password."""
 
     def is_protected_from(self, host: str) -> bool:
-        """Whether protected mode keeps out who comes from an address."""
+        """Whether protected mode keeps out clients from this address."""
 
     def lets_in(self, user: bytes, password: bytes, client: str) -> bool:
         """Whether these are the credentials of a user. `client` is told to the operator where they are not."""
@@ -55,10 +55,10 @@ class NodeView(Protocol):
         `ErrorReply` values. Nothing of the client stays behind, such as a watched key. Raises UnavailableError."""
 
     async def ask_alone(self, *commands: Words) -> list[Any]:
-        """As `ask`, for commands of which nobody knows what they leave behind."""
+        """As `ask`, for arbitrary commands, which may change their connection's state: that is not used again."""
 
     async def invite(self, address: str) -> str:
-        """Have a node join that waits for a cluster; why it does not, or nothing."""
+        """Have a node join that waits for a cluster; return why it does not, or an empty string."""
 
     async def give_way(self, seconds: float = 0) -> None:
         """Let the node's clients have their turn; to be called every few milliseconds by what takes longer. Or wait for

@@ -1,11 +1,12 @@
-"""Backups in a bucket of S3, or of what speaks its protocol.
+"""Backups in a bucket of S3, or of another service with its protocol.
 
-A directory of this machine stands for the bucket while a command runs. Each file there has the name and the size of an
-object, and its bytes as soon as somebody reads them; what is written goes to the bucket at once.
+While a command runs, a local directory mirrors the bucket. Each object is a sparse file of the same name and size
+there, and is downloaded when it is first read. Each file that is written is uploaded at once.
 
 Credentials, the region and other servers (`AWS_ENDPOINT_URL`) are named as for Amazon's own tools. Nothing in a bucket
-can be locked: that one process at a time takes backups there is the operator's to see to. Should two follow the log for
-a moment, nothing is lost: each writes segments of its own, and entries that are there twice are read once.
+can be locked: the operator must see to it that only one process at a time takes backups there. Should two processes
+follow the log for a moment, nothing is lost: each writes segments of its own, and entries that are there twice are read
+once.
 """
 
 from __future__ import annotations
@@ -57,12 +58,12 @@ class Bucket(Mirror):
         self._directory = directory
         self._errors = (Boto3Error, BotoCoreError, ClientError)
         self._here: set[Path] = set()
-        """Files that have their bytes."""
+        """The files whose contents are on the local disk."""
         with self._explained():
             self._client: Any = boto3.client("s3")
 
     def look(self) -> None:
-        """Make the directory as the bucket is. Raises UserError."""
+        """List the bucket, and make a sparse file for each object. Raises UserError."""
         prefix = self._prefix + "/" if self._prefix else ""
         with self._explained():
             for page in self._client.get_paginator("list_objects_v2").paginate(Bucket=self._bucket, Prefix=prefix):
@@ -94,7 +95,7 @@ class Bucket(Mirror):
                 self._let_go(each)
 
     def _let_go(self, path: Path) -> None:
-        """Keep no bytes of a file here."""
+        """Free the local contents of a file; it keeps its size."""
         size = path.stat().st_size
         os.truncate(path, 0)
         os.truncate(path, size)

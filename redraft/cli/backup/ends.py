@@ -1,8 +1,8 @@
 """How far the logs of several shards can be restored together.
 
-A shard deletes keys once another one owns their slots (`keyspace.ownership`). Where the copy of that one's log ends
-before it became the owner, or there is none, nobody would have them. So the first one's log ends earlier, too: before
-it began to delete.
+A shard deletes keys once another one owns their slots (`keyspace.ownership`). If the new owner's archived log ends
+before it became the owner, or is missing, no restored shard would have these keys. So the old owner's log is restored
+only up to the entry at which it began to delete.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from redraft.slots import in_ranges
 
 
 class _Deletes(NamedTuple):
-    """A shard begins to delete what a move has left."""
+    """The entry at which a shard begins to delete the keys of slots that have moved away."""
 
     at: Index
     move: bytes
@@ -26,7 +26,7 @@ class _Deletes(NamedTuple):
 
 
 def ends(copies: Sequence[ShardCopy], logs: Callable[[ShardCopy], Iterable[Entry]]) -> dict[int, Index]:
-    """The index before which each shard's log is to end, by its number; `logs` has what follows a copy."""
+    """The index before which each shard's log is to end, by its number; `logs` gives the entries that follow a copy."""
     found = {copy.shard: FOREVER for copy in copies}
     owned: dict[int, dict[bytes, Index]] = {}
     deletes: dict[int, list[_Deletes]] = {}

@@ -1,7 +1,7 @@
 """A directory of backups.
 
 ```
-20261223T210500Z.json       a backup: what it is of, and its files. Whoever has no such file is no backup, or not yet
+20261223T210500Z.json       a backup: what it is of, and its files. Without this file a backup does not exist yet
 files/1/000012.sst-CRC      files of shard 1, each once, however many backups it belongs to
 log/1/00000000000000012345  entries of shard 1 from that index on, in records: length, CRC-32, msgpack
 log/1.1/…                   entries of its next history
@@ -9,10 +9,10 @@ log/1.1/…                   entries of its next history
 
 A shard may lose the end of its log, which is archived already: when the power fails, if `appendfsync` is not `always`,
 or when disks are put back to older copies. Then it goes on with other entries at the same indexes: it has another
-history, whose log has a folder of its own. Each backup says which one goes on behind it.
+history, whose log has a folder of its own. Each backup names, for each shard, the history that follows its copy.
 
-Everything is durable before what names it is there: a backup that is broken off leaves files, and the next one uses or
-removes them.
+A backup's JSON file is written last, when all files that it names are durable. A backup that is broken off leaves
+files, and the next one uses or removes them.
 
 The file is long because whatever writes, reads or removes a file here must know the whole layout above.
 """
@@ -45,12 +45,12 @@ history."""
 FIRST_FORMAT = 1
 """The format version of all other backups."""
 CONFIG_FILE = "config"
-"""The log of the config group, which is never cut."""
+"""The file with the config group's whole log; that log is never truncated."""
 SEGMENT_BYTES = 64 << 20
 FILES, LOG = "files", "log"
 """The folders of the shards' files and entries."""
 FOREVER = Index(1 << 62)
-"""After all entries."""
+"""An index that is greater than that of any entry."""
 UNKNOWN = Term(0)
 """The term of an entry that nothing is known of."""
 _RECORD = struct.Struct(">II")
@@ -69,7 +69,7 @@ class ShardCopy(msgspec.Struct, frozen=True):
     slots: SlotRanges = ()
     """The slots whose keys are all in this copy."""
     history: int = 0
-    """Which of the shard's logs goes on behind it."""
+    """The number of the shard's history whose log follows this copy."""
 
     def size(self) -> int:
         """Bytes of all files."""
@@ -97,7 +97,7 @@ class Backup(msgspec.Struct, frozen=True):
     name: str
     taken_ms: int
     version: str
-    """The version of the node that was asked."""
+    """The version of redraft that took the backup."""
     cluster: str
     """The cluster's id."""
     shards: list[ShardCopy]
@@ -108,7 +108,7 @@ class Backup(msgspec.Struct, frozen=True):
         return sum(shard.size() for shard in self.shards)
 
     def time_ms(self) -> int:
-        """The last moment that it has something of."""
+        """The time of the newest entry in any of its shards."""
         return max(shard.time_ms for shard in self.shards)
 
     def all_files(self) -> Iterator[tuple[int, File]]:
@@ -119,24 +119,25 @@ class Backup(msgspec.Struct, frozen=True):
 
 
 class Mirror:
-    """What a directory stands for while it is used. Here it is the directory itself, and nothing is to be done."""
+    """Keeps a store's directory in step with a remote place, such as a bucket. This base class is for backups that lie
+    in the directory itself, so it does nothing."""
 
     name = ""
     can_lock = True
     """Whether it is certain that only one process at a time writes here."""
 
     def bring(self, path: Path) -> None:
-        """Somebody is about to read a file."""
+        """Fetch a file that is about to be read."""
 
     def keep(self, path: Path) -> None:
-        """A file is new, or has grown."""
+        """Upload a file that is new, or has grown."""
 
     def drop(self, path: Path) -> None:
-        """A file is gone."""
+        """Delete the remote copy of a file that was removed."""
 
 
 class Store:
-    """The directory."""
+    """A directory of backups and archived logs."""
 
     def __init__(
         self, path: Path, *, makes: bool = False, mirror: Mirror | None = None, segment_bytes: int = 0
@@ -155,7 +156,8 @@ class Store:
 
     @contextmanager
     def lock(self, purpose: str, *, waits: bool) -> Iterator[None]:
-        """Have no other process do the same here at once. Raises InUseError where one does, unless this one `waits`."""
+        """Hold the directory's lock for a purpose. If another process holds it, wait with `waits`, or else raise
+        InUseError."""
         with explained(self.path):
             file = (self.path / f".{purpose}.lock").open("ab")
         with file:
@@ -194,12 +196,13 @@ class Store:
         raise UserError(f"redraft: there is no backup {name or 'yet'} in {self.name}")
 
     def finish(self, backup: Backup) -> None:
-        """Make a backup of files that are all there."""
+        """Write a backup's JSON file, which makes the backup exist. All its other files must be there."""
         path = self.path / f"{backup.name}.json"
         self._write(path, [msgspec.json.format(msgspec.json.encode(backup))])
 
     def keep(self, count: int) -> None:
-        """Remove all but the last backups. Those of the same data, for which nothing was copied, count as one."""
+        """Remove all but the last `count` backups. A backup that only adds new shards to another one
+        (`Taker.with_new_shards`) counts as one with it."""
         backups = self.backups()
         first_ms = sorted({backup.taken_ms for backup in backups})[-count:][0]
         self.remove(backup for backup in backups if backup.taken_ms < first_ms)
@@ -235,12 +238,12 @@ class Store:
         return self.path / FILES / str(shard) / f"{file.name}-{file.crc:08x}"
 
     def has(self, shard: int, file: File) -> bool:
-        """Whether a file is there, whole."""
+        """Whether a file is there and has the right size; `is_whole` also checks its contents."""
         path = self.file_path(shard, file)
         return path.exists() and path.stat().st_size == file.size
 
     def add(self, shard: int, file: File, pieces: Iterable[bytes]) -> None:
-        """Add a file. Raises DamagedDataError where the pieces are not what it shall have."""
+        """Add a file. Raises DamagedDataError if the pieces do not have the file's CRC."""
         path = self.file_path(shard, file)
         crc = self._write(path, pieces)
         if crc != file.crc:
@@ -255,7 +258,7 @@ class Store:
         return crc_of(self.file_path(shard, file)) == file.crc
 
     def _write(self, path: Path, pieces: Iterable[bytes]) -> int:
-        """Write a file that is there whole or not at all; the CRC-32 of its bytes."""
+        """Write a file atomically and durably, and return the CRC-32 of its bytes."""
         part, crc = path.with_name(f".{path.name}.part"), 0
         with explained(path):
             make_directory(path.parent)
@@ -305,7 +308,7 @@ class Store:
                         return
 
     def end(self, copy: ShardCopy) -> Last:
-        """The last entry that is here of the history of a copy, be it in the copy or in the log."""
+        """The last archived entry of a copy's history: the end of its log, or the copy's own entry if that is later."""
         last = Last(Index(copy.index), Term(copy.term))
         for path in self.segments(copy.shard, copy.history)[-2:]:  # the last one may have nothing whole
             self.mirror.bring(path)
@@ -315,19 +318,19 @@ class Store:
         return last
 
     def restorable_until_ms(self, backup: Backup) -> int:
-        """Until when all moments after a backup can be restored: where the first shard's log is cut, or else the time
-        of the last entry that is here."""
+        """The time up to which every moment after a backup can be restored: the earliest at which any shard's log is
+        cut (`is_cut`), or else that of the last archived entry."""
         ends = [self._end(copy) for copy in backup.shards]
         return min((time_ms for time_ms, is_cut in ends if is_cut), default=max(time_ms for time_ms, _ in ends))
 
     def is_cut(self, backup: Backup) -> bool:
-        """Whether more is known of a shard than can follow a backup: entries are missing or damaged, or the shard has
-        lost some, and has another history since."""
+        """Whether the log that follows a backup breaks off in any shard: archived entries are missing or damaged, or
+        the shard has lost entries, and has another history since."""
         return any(is_cut for _, is_cut in map(self._end, backup.shards))
 
     def _end(self, copy: ShardCopy) -> tuple[int, bool]:
-        """The time of the last entry that follows a copy without a gap, and whether there are later ones, or another
-        history, of which nothing can be made."""
+        """The time of the last entry that follows a copy without a gap, and whether the log is cut there: later
+        entries, or another history, exist but cannot follow this copy."""
         time_ms, index = copy.time_ms, copy.index
         for entry in self.entries(copy.shard, copy.index + 1, copy.history):
             index = entry.index
@@ -367,7 +370,7 @@ class LogWriter:
         self.next = Index(0)
         """The index of the entry that is wanted next; 0 where there is none yet."""
         self.last = Last(Index(0))
-        """The entry before."""
+        """The entry before `next`."""
         self._path: Path | None = None
         if segments := store.segments(shard, history):
             self._path, end = segments[-1], 0
@@ -382,11 +385,11 @@ class LogWriter:
                 self._path = None
 
     def begin_at(self, index: Index, term: Term = UNKNOWN) -> None:
-        """Go on with another index, and the term of the entry before: there is a gap, or nothing yet."""
+        """Begin a new segment at `index`, after a gap or in an empty log. `term` is that of the entry before it."""
         self.next, self.last, self._path = index, Last(Index(index - 1), term), None
 
     def add(self, entries: list[Entry]) -> None:
-        """Add entries, durable."""
+        """Append entries, and make them durable."""
         assert entries[0].index == self.next
         if self._path is None or self._path.stat().st_size >= self._store.segment_bytes:
             self._path = self._directory / f"{entries[0].index:020d}"
@@ -405,7 +408,7 @@ class LogWriter:
 
 @contextmanager
 def explained(path: Path) -> Iterator[None]:
-    """Have a disk that is full, or what else the system refuses, end in a UserError."""
+    """Turn an OSError, such as that of a full disk, into a UserError that names `path`."""
     try:
         yield
     except OSError as error:
@@ -424,8 +427,8 @@ def _records(path: Path) -> Iterator[tuple[int, list[Entry]]]:
 
 
 def _damaged_after(path: Path, *, is_last: bool = True) -> int:
-    """Where the whole records of a segment end, if damage follows; else -1. The last segment may end in one that was
-    being written."""
+    """Where the whole records of a segment end, if damage follows; else -1. In the last segment, a record that was
+    still being written is no damage."""
     end = 0
     for end, _ in _records(path):  # noqa: B007
         pass
@@ -438,7 +441,7 @@ def _damaged_after(path: Path, *, is_last: bool = True) -> int:
 
 
 def name_of(now_ms: int) -> str:
-    """The name of a backup that is taken now, by which they are in order.
+    """The name of a backup that is taken now. Names sort by time.
 
     >>> name_of(0)
     '19700101T000000Z'

@@ -1,13 +1,13 @@
 """Taking a backup of a running cluster, and following its log.
 
-A node keeps a copy of a shard's image by hard links while its files are read, those that are not in the directory yet.
-What is written meanwhile is in the next backup, and in the log.
+A node makes a checkpoint of a shard's image by hard links, and the backup reads those of its files that the directory
+does not have yet. What is written meanwhile is in the next backup, and in the log.
 
 Shards are copied one after the other, and slots may move meanwhile: from one that is copied later to one that was
 copied before, or that is new. Then no copy has their keys, and all shards are copied once more, which costs little.
 
 A shard that is new while the logs are followed needs no copy: its log has all of it, the keys included that came with
-its slots. It only has to be named, with a config log that knows it.
+its slots. A backup only has to list it, and to have a config log in which it exists.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ _entries = msgspec.msgpack.Decoder(list[Entry])
 _conf = msgspec.msgpack.Decoder(ConfState)
 
 Progress = Callable[[int, int, int], None]
-"""Is told of the shard, and of how many bytes of how many are here."""
+"""Called with a shard's number, the bytes of it that are in the directory, and its total bytes."""
 
 
 class ConfigLog(msgspec.Struct, frozen=True, array_like=True):
@@ -71,7 +71,7 @@ class Taker:
         self._store = store
         self._rate = bytes_a_second
         self.copied_bytes = 0
-        """What was not in the directory yet."""
+        """How many bytes were fetched from nodes, since the directory did not have them yet."""
 
     def take(self, progress: Progress) -> Backup:
         """Take a backup. Raises UserError."""
@@ -92,8 +92,8 @@ class Taker:
         return self._finish(Backup(made_format, "", now_ms, __version__, cluster, copies, config))
 
     def with_new_shards(self, backup: Backup) -> Backup:
-        """A backup of the same data as another one, with the shards that are new since. It has nothing of these: all
-        that they ever got is in their logs. Raises UserError."""
+        """A backup of the same data as another one, with the shards that are new since. It has no files of the new
+        shards: their logs hold all that was ever written to them. Raises UserError."""
         known = {copy.shard for copy in backup.shards}
         with self._reach() as node:
             new = [ShardCopy(each, 0, 0, backup.time_ms(), []) for each in self.shards(node) if each not in known]
@@ -139,8 +139,8 @@ class Taker:
         return self._reach(",".join(addresses[replica] for replica in replicas))
 
     def committed(self, node: NodeClient) -> dict[int, Index]:
-        """How far each shard's log is, as its leader says. A shard is left out whose leader only other nodes reach.
-        Raises UserError where a shard has no leader."""
+        """Each shard's commit index, as its leader reports it. A shard is left out if this process cannot reach its
+        leader. Raises UserError where a shard has no leader."""
         addresses = {each["id"]: each["address"] for each in maps(pairs(node("REDRAFT", "TABLE"))["nodes"])}
         own, found = pairs(node("REDRAFT", "STATUS"))["node-id"], dict[int, Index]()
         shards = maps(node("REDRAFT", "SHARDS"))
@@ -186,11 +186,12 @@ class Taker:
         return file
 
     def has(self, node: NodeClient, shard: int, last: Last) -> bool:
-        """Whether a node is as far as what is archived of a shard, and so has the last entry of that, if it has not let
-        go of it. Raises LostError, UserError.
+        """Whether a node's log has reached `last`, a shard's last archived entry. Raises LostError if the node has
+        another entry at that index, and UserError.
 
-        By its term alone (`read`) that is not certain where disks were put back to older copies: these have forgotten
-        terms, too, which then come again. A node begins so; it is enough to look once for each connection."""
+        This compares the entry's CRC. The term, which `read` compares, is not enough where disks were put back to older
+        copies: their nodes have forgotten terms, and use them again. That needs a restart, so one check for each
+        connection is enough."""
         if last.crc is None:
             return True
         try:
@@ -223,7 +224,8 @@ class Taker:
         return _entries.decode(entries), Index(commit)
 
     def _history(self, node: NodeClient, copy: ShardCopy, last: Last, end: Index) -> int:
-        """Which history a shard has that was copied before, and was archived up to `last`; its log goes to `end`."""
+        """The history of a shard's next copy: that of the earlier `copy`, or a new one if the shard has lost archived
+        entries. `last` is its last archived entry, `end` its commit index."""
         try:
             if end < last.index:
                 raise LostError(copy.shard)
@@ -281,14 +283,15 @@ class Follower:
         self._store = store
         self._writers: dict[int, LogWriter] = {}
         self._nodes: dict[int, NodeClient] = {}
-        """Whom each shard's log is read from."""
+        """The node that each shard's log is read from."""
         self._commits: dict[int, Index] = {}
-        """How far it was there."""
+        """Each shard's commit index at that node, as of the last read."""
         self._known: set[int] = set()
-        """The shards of which it was seen that the node has what is archived."""
+        """The shards for which `Taker.has` has succeeded on the present connection."""
 
     def step(self, backup: Backup) -> int:
-        """Copy what is new since the last time, or since a backup; how many entries. Raises GoneError, UserError."""
+        """Copy the entries that are new since the last call, or since a backup; return how many. Raises GoneError,
+        UserError."""
         count = 0
         for copy in backup.shards:
             writer = self._writers.get(copy.shard)
@@ -302,7 +305,8 @@ class Follower:
         return count
 
     def catch_up(self, backup: Backup) -> int:
-        """As `step`, and see to it that all is there that was committed before. Raises GoneError, UserError."""
+        """As `step`, and wait until every entry is archived that was committed before the call. Raises GoneError,
+        UserError."""
         count = self.step(backup)
         node = self._nodes[backup.shards[0].shard]
         ends = self._taker.committed(node)
@@ -325,7 +329,8 @@ class Follower:
         ]
 
     def is_of_all(self, backup: Backup) -> bool:
-        """Whether the cluster has no other shards than a backup that was just followed. Raises UserError."""
+        """Whether a backup lists all shards that the cluster has now. `step` must have been called before. Raises
+        UserError."""
         node = self._nodes[backup.shards[0].shard]
         return self._taker.shards(node) == [copy.shard for copy in backup.shards]
 

@@ -1,8 +1,8 @@
 """Backups that are kept up to date: one is taken now and then, and in between the shards' logs are followed.
 
-A new process resumes where the previous one stopped: from the newest backup, unless another one is due
-by now, and behind the last entry of each log. Entries that the nodes have let go of by then are a gap, which is told,
-and after which a new backup is taken at once. So is it when the nodes have lost entries that are archived.
+A new process resumes where the previous one stopped: from the newest backup, unless another one is due by now, and
+behind the last entry of each log. If the nodes have deleted entries by then that are not archived, it reports the gap
+and takes a new backup at once. It does the same when the nodes have lost entries that are archived.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from redraft.cli.client import NO_ANSWER, RefusedError
 from redraft.errors import UserError
 
 FOLLOW_SECONDS = 1.0
-"""Between two looks at what the logs have got."""
+"""The pause between two polls for new entries."""
 
 
 class Teller(Protocol):
@@ -28,10 +28,10 @@ class Teller(Protocol):
         """`here` of a shard's `whole` bytes have been copied."""
 
     def on_taken(self, backup: Backup, copied: int, seconds: float) -> None:
-        """There is another backup, for which so many bytes were copied."""
+        """A backup was taken, for which `copied` bytes were fetched."""
 
     def on_followed(self, until_ms: int, count: int) -> None:
-        """All is here that was written before a moment; the last step has brought so many entries."""
+        """Everything written before `until_ms` is archived; the last poll has brought `count` entries."""
 
     def on_gap(self, sentence: str) -> None:
         """Some moments cannot be restored."""
@@ -49,7 +49,8 @@ class Upkeep:
         self._keep = keep
 
     def take(self, meanwhile: Callable[[], object] = lambda: None) -> Backup:
-        """Take a backup, and remove what is not to be kept; between two files, do `meanwhile`. Raises UserError."""
+        """Take a backup, and remove the old ones beyond `keep`. `meanwhile` is called after each file. Raises
+        UserError."""
 
         def on_copying(shard: int, here: int, whole: int) -> None:
             meanwhile()
@@ -78,8 +79,8 @@ class Upkeep:
             return self._taker.with_new_shards(self._taker.newest() or followed)
 
     def follow(self, every_seconds: float) -> None:
-        """Copy what the logs get, for ever, and take another backup so often. Nodes that do not answer are waited for.
-        Raises UserError."""
+        """Archive new entries for ever, and take a backup whenever the last one is `every_seconds` old. Nodes that do
+        not answer are waited for. Raises UserError."""
 
         def is_due(backup: Backup) -> bool:
             return _now_ms() >= backup.taken_ms + every_seconds * 1000

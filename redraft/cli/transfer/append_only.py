@@ -22,9 +22,9 @@ from redraft.errors import UserError
 from redraft.rdb.file import HEADER_BYTES, VERSIONS
 
 LOOK_CHANGES = 5000
-"""Progress is told after so many."""
+"""Progress is reported each time that this many changes were read."""
 HISTORY = "h"
-"""In a manifest: a file that is to be deleted."""
+"""The type, in a manifest, of an old file that Redis is about to delete."""
 
 
 def files_of(path: Path) -> list[Path]:
@@ -67,15 +67,15 @@ class AppendOnlyFile:
     """The commands of one file."""
 
     def __init__(self, path: Path, begin: int, *, is_last: bool) -> None:
-        """`begin` is where they begin, behind what may stand there of RDB."""
+        """`begin` is the offset of the first command: behind the RDB preamble, if the file has one."""
         self.path = path
         self._begin = begin
         self._is_last = is_last
         self.commands = 0
-        """How many there are, once they were looked through."""
+        """How many commands the file has; known after `look`."""
         self.databases: set[int] = set()
         self.left_out_bytes = 0
-        """Behind the last whole change."""
+        """How many bytes follow the last whole change; known after `look`."""
 
     def look(self, progress: Callable[[float], None]) -> None:
         """Read through it; `progress` is told which part of it is done. Raises UserError."""

@@ -1,8 +1,8 @@
-"""How far an import is that follows a Redis, so that whoever starts it again goes on there.
+"""The position of an import that follows a running Redis, from which it resumes when it is started again.
 
-It is kept where the changes go to: each shard of the target has a key that is set together with them, in the same
-transaction (`change_lane`). So whatever dies, a shard has done exactly the changes up to the place that its key names.
-One that has had none for a while is told how far the others are.
+The target keeps it: each shard has a *marker* key that is set together with the changes, in the same transaction
+(`change_lane`). So whatever dies, a shard has done exactly the changes up to the place that its key names. Every
+`NOTE_SECONDS` all markers are advanced, also those of shards that got no changes.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from redraft.cli.transfer.shards import Shards
 from redraft.errors import UserError
 
 NOTE_SECONDS = 2.0
-"""How often a shard is told how far the import is."""
+"""How often the markers of all shards are set to the import's position."""
 SILENT_SECONDS = 3 * NOTE_SECONDS
-"""An import of which nothing is heard for so long has ended."""
+"""An import whose markers have not changed for this long has ended."""
 
 
 class Place(NamedTuple):
@@ -26,7 +26,7 @@ class Place(NamedTuple):
     """The source's replication id."""
     offset: int
     database: int
-    """The one that is selected there."""
+    """The database that is selected at this place."""
 
     def encode(self, shards: Shards) -> bytes:
         """Encode the place as the value of a marker key."""
@@ -58,7 +58,7 @@ def see_that_it_has_ended(shards: Shards, name: bytes) -> None:
 
 
 def _read(shards: Shards, name: bytes) -> list[bytes | None]:
-    """What the keys have, with the number of the batch that has set them."""
+    """The value of each shard's marker: the number of the batch that has set it, and a place."""
     found = []
     for index in range(shards.count):
         with shards.connect(index) as node:

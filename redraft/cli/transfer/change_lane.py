@@ -1,7 +1,7 @@
 """Changes on their way to one shard: each is done once, and in its order, also when the connection breaks.
 
-A batch of changes is one transaction, whose last word sets a key of its own, the *marker*, to the batch's number and to
-the place where it ends. One batch at a time is unanswered; meanwhile the next is made. After a broken connection the
+A batch of changes is one transaction, whose last command sets a key of its own, the *marker*, to the batch's number and
+to the place where it ends. One batch at a time is unanswered; meanwhile the next is made. After a broken connection the
 lane reads the marker to learn whether the batch was executed.
 """
 
@@ -19,12 +19,12 @@ from redraft.resp.client import ErrorReply
 from redraft.shard.entry import EXEC, MULTI, pack
 
 Command = tuple[int, list[bytes]]
-"""With its database."""
+"""A database, and the words of a command for it."""
 
 BATCH_COMMANDS = 500
 BATCH_BYTES = 64 * 1024
 MARKER_MS = 24 * 3600 * 1000
-"""A marker that was left behind goes by itself."""
+"""A marker's time to live, so that one that was left behind expires."""
 
 
 class ChangeLane:
@@ -45,16 +45,17 @@ class ChangeLane:
         self._node: NodeClient | None = None
         self._number = 0
         self._place = b""
-        """Where the last change ends that was added."""
+        """The place in the source behind the last change that was added."""
         self._mark = b""
-        """What the marker is set to by what was sent last."""
+        """The value that the last batch or note gives the marker."""
         self._next: list[Command] = []
         self._next_bytes = 0
         self._sent: list[Command] = []
         """The batch that is unanswered."""
 
     def add(self, commands: list[Command], place: bytes) -> None:
-        """Commands that are done at once, and where they end. Raises UserError when no node is reached any more."""
+        """Add commands that are executed atomically; `place` is their end in the source. Raises UserError when no node
+        is reached any more."""
         self._next += commands
         self._place = place
         self._next_bytes += sum(len(word) for _, argv in commands for word in argv)
@@ -62,7 +63,7 @@ class ChangeLane:
             self.send()
 
     def send(self) -> None:
-        """Have what was added done, once all before it is. Raises UserError."""
+        """Wait for the unanswered batch, and then send the commands that were added since. Raises UserError."""
         self.wait()
         if self._next:
             self._sent, self._next, self._next_bytes = self._next, [], 0
@@ -121,7 +122,7 @@ class ChangeLane:
             self._node = None
 
     def _on_lost(self, error: UserError) -> None:
-        """Raises the error if trying again does not help."""
+        """Close the connection, so that the next use makes a new one. Raises `error` if trying again cannot help."""
         if not is_passing(error):
             raise error
         if self._node is not None:
@@ -130,7 +131,7 @@ class ChangeLane:
             self._node = None
 
     def _is_done(self) -> bool:
-        """Whether the batch was done, over a connection that has brought no answer."""
+        """Whether the marker shows that the batch was executed, though the old connection brought no answer."""
         assert self._node is not None
         if self._node("GET", self._marker) != self._mark:
             return False
@@ -153,8 +154,8 @@ class ChangeLane:
         self._node.send(b"".join(parts))
 
     def _take_answers(self) -> bool:
-        """Whether all is done now. What the node does not know, or refuses beforehand, is left out, and the others are
-        sent again. Raises UserError."""
+        """Read the batch's replies, and return whether it is done. If the node refuses to queue some commands, they are
+        reported and left out, and the others are sent again. Raises UserError."""
         assert self._node is not None
         owners: list[list[bytes] | None] = []
         selected = 0

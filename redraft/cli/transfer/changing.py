@@ -1,8 +1,8 @@
 """Changes of a Redis, done here in their order: those of an append-only file, and those that come while it goes on.
 
-Each shard has a road of its own (`change_lane`). A change whose keys lie in several shards is done by each of them for
-itself, and so at several moments; a single command that needs keys of several shards (RENAME, SUNIONSTORE) cannot be
-done, and is named, as is what redraft does not know.
+Each shard has a connection of its own (`change_lane`). A change whose keys lie in several shards is done by each of
+them for itself, and so at several moments; a single command that needs keys of several shards (RENAME, SUNIONSTORE)
+cannot be done, and is named in the report, as are commands that redraft does not know.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ LOAD_WORDS = 3
 """The number of words in FUNCTION LOAD without REPLACE."""
 
 NOT_DATA = frozenset((b"PUBLISH", b"SPUBLISH", b"PING", b"REPLCONF"))
-"""Stand among the changes and are none."""
+"""Commands in a source's stream that change no data."""
 KEY_BY_KEY = {b"DEL": 1, b"UNLINK": 1, b"MSET": 2}
-"""Commands that do the same as one for each key; how many words a key has."""
+"""Commands that can be split into one command for each key, and how many arguments belong to a key."""
 
 
 def marker_name(what: bytes) -> bytes:
-    """The name of the markers of an import, which is the same for the same words."""
+    """The name of an import's markers. `what` identifies the import: its source and its selection."""
     return b"redraft:import:" + sha256(what).hexdigest()[:16].encode()
 
 
@@ -61,8 +61,8 @@ class Changing:
         name: bytes = b"",
         done: Sequence[int] = (),
     ) -> None:
-        """`name` is that of the markers, by default one that nobody else has. `done`: where the last change ends that
-        each shard has done already. Raises UserError."""
+        """`name` is that of the markers, by default a random one. `done` has, for each shard, the offset up to which an
+        earlier attempt has executed the changes. Raises UserError."""
         self._reach = reach
         self._shards = shards
         self._selection = selection
@@ -87,8 +87,8 @@ class Changing:
         """The errors of the first commands that failed."""
 
     def do(self, change: Change, place: bytes = b"") -> None:
-        """Do a change, some time before `finish` returns; `place` is what the markers tell of its end. Raises
-        UserError."""
+        """Do a change, some time before `finish` returns; `place` is its end in the source, encoded for the markers.
+        Raises UserError."""
         found: dict[int, list[Command]] = {}
         concerns_all = False
         for database, argv in change.commands:
@@ -223,6 +223,6 @@ class Changing:
             lane.wait()
 
     def close(self) -> None:
-        """Hang up; the target keeps nothing of how it was brought."""
+        """Delete the markers, and close the connections."""
         for lane in self._lanes:
             lane.close()

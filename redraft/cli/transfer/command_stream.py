@@ -18,13 +18,13 @@ from redraft.resp.strict import MULTIBULK_MAX
 
 CHUNK_BYTES = 1 << 20
 HEAD_MAX = 64
-"""A count takes less."""
+"""A line with a count or a length is shorter than this."""
 WORD_MAX = 512 << 20
 NOTE = b"#"
 
 
 class Change(NamedTuple):
-    """Commands that are done at once, each with its database."""
+    """Commands that are executed atomically, each with its database."""
 
     commands: list[tuple[int, list[bytes]]]
     end: int
@@ -32,11 +32,11 @@ class Change(NamedTuple):
 
 
 class BadStreamError(UserError):
-    """What stands there is no command."""
+    """The stream has bytes that are no command."""
 
 
 class _MoreError(Exception):
-    """So many bytes are missing at least."""
+    """The command is not whole yet: at least `count` bytes are missing."""
 
     def __init__(self, count: int) -> None:
         super().__init__(count)
@@ -121,7 +121,8 @@ class Changes:
         return self._transaction is not None
 
     def take(self, argv: list[bytes], end: int) -> Change | None:
-        """The next command, and where it ends; the change that is whole with it. Raises BadStreamError."""
+        """Take the next command, which ends at offset `end`; return the change that it completes, if any. Raises
+        BadStreamError."""
         name = argv[0].upper()
         if name == b"SELECT":
             if len(argv) != 2 or not argv[1].isdigit():

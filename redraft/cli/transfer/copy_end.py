@@ -12,7 +12,7 @@ _MARKED = b"$EOF:"
 
 
 class CopyEnd:
-    """Looks for the end."""
+    """Finds the end of one copy in the bytes that arrive."""
 
     def __init__(self, head: bytes) -> None:
         """`head` is the line before the copy. Raises UserError if it tells no end."""

@@ -1,8 +1,9 @@
 """A connection over which many commands go at once, and which is made anew when it breaks.
 
-Commands are sent in *batches*. Those of which not all is answered are kept, and sent again, in their order, over the
-next connection: so a batch must do the same when it is executed twice, with others of its lane in between; keys that it
-makes are deleted before the second time. Nothing that is sent is ever left out, and nothing is held that was answered.
+Commands are sent in *batches*. A batch is kept until all its replies have come, and sent again, in their order, over
+the next connection: so a batch must do the same when it is executed twice, with others of its lane in between; keys
+that it makes are deleted before the second time. Nothing that is sent is ever left out, and nothing is held that was
+answered.
 """
 
 from __future__ import annotations
@@ -21,13 +22,13 @@ from redraft.shard.entry import pack
 
 BATCH_BYTES = 32 * 1024
 WINDOW_BYTES = 512 * 1024
-"""A lane takes no more while so much of what it was given is not answered."""
+"""A lane is full while more than this many bytes of commands are unanswered."""
 READ_BYTES = 1 << 16
 AGAIN = ("MOVED", "ASK", "CLUSTERDOWN", "UNKNOWN", "LOADING", "TRYAGAIN", "MASTERDOWN", "BUSY ")
-"""Begin the answers of a node that cannot do it now, or does not know whether it has."""
+"""The error codes of a node that cannot execute a command now, or does not know whether it has."""
 
 HOPELESS = ("OOM", "NOPERM", "NOAUTH", "READONLY", "MISCONF")
-"""Begin the errors that all further commands would bring, too."""
+"""The codes of errors that all further commands would get, too."""
 
 
 def is_passing(error: UserError) -> bool:
@@ -36,7 +37,7 @@ def is_passing(error: UserError) -> bool:
 
 
 class BrokenLaneError(Exception):
-    """The connection is of no use any more; why."""
+    """The connection is of no use any more; the text says why."""
 
 
 class Batch:
@@ -50,13 +51,13 @@ class Batch:
         self.names: list[bytes] = []
         """For each reply that will come, the key that it is about."""
         self.keys = 0
-        """Keys that are whole when all is answered."""
+        """How many keys are completely written once the batch is answered."""
         self.made: list[bytes] = []
-        """Keys that must not be there when it is executed."""
+        """Keys that the batch creates by appending; they are deleted before it is sent again."""
         self.size = 0
         self.answered = 0
         self.nothing = 0
-        """Replies that are nil: what was to be done under a condition was not."""
+        """How many replies were nil: SET NX found its key, and kept it."""
         self.errors: list[tuple[bytes, str]] = []
 
 
@@ -64,7 +65,7 @@ class Listener(Protocol):
     """Is notified when a lane's batches have been answered."""
 
     def on_done(self, batch: Batch) -> None:
-        """All of a batch is answered. May raise to end it all."""
+        """All of a batch is answered. May raise to end the import."""
 
 
 class Lane:
@@ -74,13 +75,13 @@ class Lane:
         self._connect = connect
         self._listener = listener
         self._open: dict[tuple[int, bytes], Batch] = {}
-        """What is not sent yet, since more may come: by database and kind, since a node does many of one command in
-        a row in half the time."""
+        """The batches that are still being filled, by database and kind of command: a node executes a run of one
+        command in half the time."""
         self._unanswered: deque[Batch] = deque()
         self._unanswered_bytes = 0
         self._outgoing = bytearray()
         self._expected: deque[Batch | None] = deque()
-        """For each reply that will come over this connection, whose it is; None for what was said in between."""
+        """For each reply that will come over this connection, its batch; None for the lane's own SELECT and DEL."""
         self._selected = 0
         self.socket: socket | None = None
         self.heard_at = 0.0
@@ -97,8 +98,8 @@ class Lane:
         keys: int = 1,
         makes: bool = False,
     ) -> None:
-        """Commands about a key, which stay together. Those of one kind keep their order; `makes` says that the key is
-        not there before."""
+        """Add commands about the key `name`; they stay in one batch. Those of one kind keep their order; `makes` says
+        that the key is not there before."""
         place = database, kind
         batch = self._open.get(place)
         if batch is None:
@@ -114,7 +115,7 @@ class Lane:
             self._close(place)
 
     def close_batches(self) -> None:
-        """Have all sent that was added."""
+        """Close all open batches, so that they are sent."""
         for place in list(self._open):
             self._close(place)
 

@@ -1,5 +1,4 @@
-"""A Redis that goes on while it is brought: first all that it has, then what is written to it, until somebody ends
-it."""
+"""An import from a running Redis: first a copy of all its data, then its writes, until the cut-over or Ctrl-C."""
 
 from __future__ import annotations
 
@@ -32,7 +31,7 @@ SHOW_SECONDS = 0.5
 NEAR_BYTES = 1 << 20
 """The source's clients are held back when no more than this is left to be done."""
 KEYSPACE = "db"
-"""Begin the fields of INFO that tell of databases."""
+"""The prefix of the fields of INFO keyspace, as in `db0`."""
 
 
 class LiveImport:
@@ -46,7 +45,8 @@ class LiveImport:
         line: ProgressLine,
         directory: Path,
     ) -> None:
-        """`connect` reaches the source; `directory` is for what cannot be brought at once. Raises UserError."""
+        """`connect` reaches the source; `directory` holds its copy and its changes until they are written. Raises
+        UserError."""
         self._connect = connect
         self._reach = reach
         self._selection = selection
@@ -58,10 +58,11 @@ class LiveImport:
         self._line.say(f"redraft: {sentence}")
 
     def run(self, name: bytes, existing: str, pause_seconds: int | None) -> dict[str, Any]:
-        """Bring everything; `pause_seconds` are how long the source's clients are held back at the end, None to go on
-        until somebody ends it. The report. Raises UserError.
+        """Import the copy, follow the changes, and return the report. `pause_seconds` is how long writes to the source
+        are paused for the cut-over; with None the import goes on until Ctrl-C. Raises UserError.
 
-        `name` is the import's: one of that name that has ended while it followed is gone on with."""
+        `name` is that of the markers. If an import of that name was ended while it followed changes, this one resumes
+        it."""
         shards = Shards(self._reach)
         done = bookmark.find(shards, name)
         changing = Changing(
@@ -102,7 +103,7 @@ class LiveImport:
         return report.of_saved(saved) | report.of_loading(loading)
 
     def scan(self, existing: str, *, only_reads: bool = False) -> dict[str, Any]:
-        """Bring what is there, key by key; nothing follows. The report. Raises UserError."""
+        """Import the source key by key, without later changes, and return the report. Raises UserError."""
         if not only_reads:
             see_that_it_fits(self._reach, existing, self._databases(), can_keep=True)
         with self._connect() as source:
@@ -170,8 +171,8 @@ class LiveImport:
             link.changes.wait(SHOW_SECONDS)
 
     def _maybe_last_offset(self, pause_seconds: int | None, behind: int) -> int | None:
-        """Up to where the source has written, if it is to end now; its clients' writes wait from then on, if that is
-        wanted."""
+        """If the import is to end now, return the source's replication offset, up to which it must still follow; else
+        None. For a cut-over, writes to the source are paused first."""
         cuts_over = pause_seconds is not None and behind <= NEAR_BYTES
         if not cuts_over and not self._is_asked_to_end:
             return None
@@ -184,7 +185,7 @@ class LiveImport:
 
     @contextmanager
     def _ends_when_asked(self) -> Iterator[None]:
-        """Have the first Ctrl-C end it well, and the second at once."""
+        """Have the first Ctrl-C end the import once it has caught up, and the second end it at once."""
 
         def ask(_number: int, _frame: FrameType | None) -> None:
             self._is_asked_to_end = True

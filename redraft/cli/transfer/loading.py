@@ -1,4 +1,4 @@
-"""Filling a target with keys: what it must be like before, how far it is, and what came of it."""
+"""Writing keys to a target: the checks before, the progress meanwhile, and the counts for the report."""
 
 from __future__ import annotations
 
@@ -125,8 +125,8 @@ def keys_in(node: NodeClient, database: int) -> int:
 
 
 def see_that_it_fits(reach: Reacher, existing: str, databases: Collection[int], *, can_keep: bool) -> None:
-    """Raises UserError if the target has no such databases, or keys in them that nobody spoke of; `can_keep` says
-    whether those can be kept."""
+    """Raises UserError if the target lacks one of the databases, or has keys in them while `existing` is REFUSE.
+    `can_keep` says whether the message may suggest `--existing keep`."""
     with reach() as node:
         counts = {number: keys_in(node, number) for number in sorted(databases)}
     found = [f"{count} keys in database {number}" for number, count in counts.items() if count]
@@ -140,7 +140,7 @@ def see_that_it_fits(reach: Reacher, existing: str, databases: Collection[int], 
 
 
 def add_existing(parser: argparse._ActionsContainer) -> None:
-    """Have a command line say what is done about keys that are there."""
+    """Add the option `--existing`, which says what is done about keys that the target has already."""
     parser.add_argument(
         "--existing", choices=(REFUSE, REPLACE, KEEP), default=REFUSE,
         help="what to do about keys that are there: write nothing if there are any (the default), replace those of the"

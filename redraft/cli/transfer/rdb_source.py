@@ -1,5 +1,5 @@
-"""A file of RDB as what is brought to a node: it is read through first, to the checksum at its end, and then
-brought.
+"""An RDB file as the source of an import. It is read twice: first to check it, up to the checksum at its end, and then
+to bring its keys.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ SERVERS = {b"redis-ver": "Redis", b"valkey-ver": "Valkey"}
 
 @dataclass
 class Found:
-    """What a file has of what is brought."""
+    """What a file contains, as far as it is selected for the import."""
 
     written_by: str = ""
-    """Its version, and the server that it tells of."""
+    """The file's RDB version, and the server that wrote it."""
     size_bytes: int = 0
     has_checksum: bool = False
     keys: Counter[int] = field(default_factory=Counter)
@@ -40,7 +40,7 @@ class Found:
     """How many keys have expired already and are not imported."""
     libraries: int = 0
     end: int = 0
-    """The byte behind it: an append-only file may go on there."""
+    """The offset behind the RDB data, where the commands of an append-only file may begin."""
     timed_hashes: int = 0
     """Hashes whose fields have a time to live of their own."""
 
@@ -52,11 +52,11 @@ class RdbSource:
         self.path = path
         self._selection = selection
         self.now_ms = time.time_ns() // 1_000_000
-        """Whose time was over then is not brought."""
+        """Keys whose deadline is not after this time are left out."""
         self.keeps_expired = False
         """Whether those keys are brought all the same, since commands follow that may give them more time."""
         self.part = 0.0
-        """How much of it was read, this time."""
+        """The fraction of the file that the present pass has read."""
         self._progress: Callable[[float], None] = lambda part: None
 
     @contextmanager
@@ -130,7 +130,7 @@ class RdbSource:
                 found.written_by += f" of {SERVERS[record.name]} {record.text.decode(errors='replace')}"
 
     def _ends_without_checksum(self) -> bool:
-        """Whether it was written with `rdbchecksum no`: then damage is found only in what it makes of the values."""
+        """Whether it was written with `rdbchecksum no`: then damage can only be found by decoding the values."""
         with self.path.open("rb") as file:
             file.seek(-min(CHECKSUM_BYTES, file.seek(0, os.SEEK_END)), os.SEEK_END)
             return not any(file.read())

@@ -50,10 +50,10 @@ class MissedError(UserError):
 
 
 class ReplicaLink(Thread):
-    """The thread."""
+    """The thread that receives the source's copy and changes."""
 
     def __init__(self, connect: Callable[[], NodeClient], directory: Path, tell: Callable[[str], None]) -> None:
-        """`directory` is ours alone."""
+        """`directory` is for the copy and the spool; nothing else may use it."""
         super().__init__(daemon=True)
         self._connect = connect
         self._tell = tell
@@ -82,7 +82,7 @@ class ReplicaLink(Thread):
         return self.began_at + self.changes.written
 
     def go_on(self, place: Place) -> None:
-        """Have it begin with the changes behind a place, without a copy; before it is started."""
+        """Resume with the changes behind a place, without a copy. Call this before `start`."""
         self.id, self.began_at = place.id, place.offset
         self.has_copy.set()
 
@@ -158,7 +158,7 @@ class ReplicaLink(Thread):
             self._take_copy()
 
     def _receive(self) -> bytes:
-        """Something that has come; nothing after a while. Raises OSError."""
+        """The next bytes from the source; empty if none come within `ACK_SECONDS`. Raises OSError."""
         assert self._socket is not None
         if self._buffer:
             data, self._buffer = self._buffer, b""

@@ -46,9 +46,9 @@ class Saved:
         return 1.0 if self._rdb is None else self._rdb.part
 
     def records(self) -> Iterator[tuple[int, Key | LargeKey | Library]]:
-        """What stands in RDB. Raises UserError."""
+        """The keys and libraries of the RDB file, if there is one. Raises UserError."""
         return iter(()) if self._rdb is None else self._rdb.records()
 
     def changes(self) -> Iterator[Change]:
-        """The commands after that. Raises UserError."""
+        """The changes of the append-only files, which follow the RDB file. Raises UserError."""
         return chain.from_iterable(log.changes() for log in self.logs)

@@ -12,22 +12,22 @@ class Selection:
     """The keys and databases that the command line selects."""
 
     def __init__(self, databases: Sequence[tuple[int, int]], patterns: Sequence[str]) -> None:
-        """Pairs of a database there and one here, none for all as they are; and patterns as in KEYS, none for all
-        keys."""
+        """`databases` maps the source's databases to the target's; if it is empty, all keep their numbers. `patterns`
+        are as in KEYS; if there are none, all keys are selected."""
         self._databases = dict(databases)
         self._matchers = [glob.matcher(pattern.encode(errors="surrogateescape")) for pattern in patterns]
 
     def database(self, number: int) -> int | None:
-        """Where the keys of a database go; None if they stay."""
+        """The target's database for one of the source; None if that is not selected."""
         return self._databases.get(number) if self._databases else number
 
     def places(self) -> list[int]:
-        """All databases that keys go to, where they are named."""
+        """The target's databases that `--db` names."""
         return sorted({*self._databases.values()})
 
     @property
     def matches(self) -> Callable[[bytes], object] | None:
-        """Something true for a key that is brought; None if all are."""
+        """A function that is truthy for the selected keys; None if all keys are selected."""
         if len(self._matchers) < 2:
             return self._matchers[0] if self._matchers else None
         return lambda key: any(matches(key) for matches in self._matchers)
@@ -39,7 +39,7 @@ class Selection:
 
 
 def add_selection(parser: argparse._ActionsContainer) -> None:
-    """Have a command line say what is brought."""
+    """Add the options `--db` and `--match`."""
     parser.add_argument(
         "--db", type=_database, action="append", default=[], metavar="N[:M]",
         help="only database N, and into M; may be given again",

@@ -35,7 +35,7 @@ def served(path: Path) -> Iterator[Callable[[], NodeClient]]:
         with process.stdin as configuration:
             configuration.write(f"requirepass {password}\n")
         address = _address(process.stdout)
-        reading = threading.Thread(target=process.stdout.read, daemon=True)  # or it would wait with what it prints
+        reading = threading.Thread(target=process.stdout.read, daemon=True)  # a full pipe would block the server
         reading.start()
         yield partial(NodeClient, address, password, None)
     finally:

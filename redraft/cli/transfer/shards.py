@@ -23,14 +23,14 @@ class Shards:
         with reach() as node:
             shards = _shards(node)
         self.numbers = [shard["id"] for shard in shards] or [0]
-        """What each is called; 0 where the target is no redraft."""
+        """The shards' ids; a single 0 where the target is no redraft."""
         self._slots: list[int] = []
-        """The place of each slot's shard; empty where there is one for all."""
+        """For each slot, the index of its shard in `numbers`; empty where there is only one shard."""
         if len(shards) > 1:
             found = {slot: index for index, shard in enumerate(shards) for slot in shard["slots"]}
             self._slots = [found.get(slot, 0) for slot in range(SLOT_COUNT)]
         self.layout = crc32(repr(self._slots).encode())
-        """A number that is another one when slots are at other shards."""
+        """A checksum of which shard has which slots."""
 
     @property
     def count(self) -> int:

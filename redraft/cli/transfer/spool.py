@@ -1,4 +1,4 @@
-"""What comes faster than it is used lies on disk meanwhile: bytes go in at one end and come out at the other.
+"""A queue of bytes on disk, for changes that arrive faster than they are executed.
 
 One thread writes and another reads. What was read is deleted, a file of `PIECE_BYTES` at a time.
 """

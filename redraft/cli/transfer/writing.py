@@ -1,4 +1,4 @@
-"""How a key of a file of RDB becomes commands, which any client might say.
+"""How a key of a file of RDB becomes commands, which any client might send.
 
 A small value goes as one command: SET, RPUSH and their kin, or RESTORE, which takes it as it stands in the file, with
 its time to live, and in the place of what was there; that costs the node twice as much. A large collection (see
@@ -41,18 +41,18 @@ ONE_STRING = frozenset((
 """Types whose whole value is a string, which may be packed: it is unpacked here, not by the node."""
 PACKED = 0xC3
 CLAIMED = 1000
-"""So many pending entries of a stream go in one command."""
+"""One XCLAIM names at most this many pending entries of a stream."""
 
 SAID_TWICE = ("equal or smaller than the target stream top item", "BUSYGROUP")
-"""Are in the errors of what was done already."""
+"""Parts of the errors that a stream answers when a batch is executed a second time."""
 
 
 class KeyWriter:
     """Writes keys to a target."""
 
     def __init__(self, target: Target, *, is_empty: bool, keeps: bool, has: Callable[[int, bytes], bool]) -> None:
-        """`is_empty` says that no key is there; `keeps` leaves those alone that are; `has` says of one whether it
-        is."""
+        """`is_empty` says that the target has no keys; `keeps` leaves existing keys alone; `has(database, key)` tells
+        whether a key exists."""
         self._target = target
         self._is_empty = is_empty
         self._keeps = keeps
@@ -60,7 +60,7 @@ class KeyWriter:
         self._set_options: Command = (b"NX",) if keeps else ()
         self._restore_options: Command = (b"ABSTTL",) if keeps else (b"ABSTTL", b"REPLACE")
         self.kept = 0
-        """Large keys that were there."""
+        """How many large keys existed at the target and were kept."""
 
     def put(self, database: int, key: Key | LargeKey) -> None:
         """Write a key; this waits where the target is slower. Raises UserError, FileError."""
@@ -110,7 +110,8 @@ class KeyWriter:
 
 
 def _sealed(body: bytes) -> bytes:
-    """A value as RESTORE takes it; nothing where nothing is left of it. Raises PayloadError."""
+    """A value as RESTORE takes it; empty if it has no members, as a hash whose fields have all expired. Raises
+    PayloadError."""
     kind = body[0]
     if kind in ONE_STRING and body[1] == PACKED:
         data = Reader(body[1:]).string()
@@ -141,7 +142,7 @@ def members(part: Content) -> int:
 
 
 def _appending(name: bytes, part: Content, before: int) -> Iterator[Command]:
-    """The commands that bring a part to the `before` members that are there."""
+    """The commands that append a part to a key which has `before` members so far."""
     match part:
         case StringContent(data):
             yield b"SET", name, data

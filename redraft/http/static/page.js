@@ -9,7 +9,7 @@ function show(parts) {
   }
 }
 
-// Who leads a shard moves on the map to where he leads it now.
+// Name the chip of each shard at its leader, so that a view transition moves it to the new leader.
 function name(map) {
   for (const chip of map.querySelectorAll("[data-shard]")) chip.style.viewTransitionName = "shard-" + chip.dataset.shard;
 }
