@@ -7,6 +7,9 @@ from dataclasses import dataclass
 from redraft.commands.options import OF_MIGRATING, OF_READING, options
 from redraft.errors import CommandError
 
+MOST_DIGITS = 19
+"""A count of keys fits in 64 bits. (`int` raises ValueError for thousands of digits.)"""
+
 
 @dataclass(frozen=True, slots=True)
 class NumkeysFinder:
@@ -19,7 +22,7 @@ class NumkeysFinder:
 
     def __call__(self, argv: list[bytes]) -> list[int]:
         position = self.position
-        if position >= len(argv) or not argv[position].isdigit():
+        if position >= len(argv) or not argv[position].isdigit() or len(argv[position]) > MOST_DIGITS:
             raise CommandError("ERR Invalid arguments specified for command")
         count = int(argv[position])
         if count < self.least or position + count >= len(argv):

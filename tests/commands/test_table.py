@@ -464,3 +464,8 @@ def test_the_words_of_the_log_are_unknown_to_clients_and_known_to_the_log() -> N
                     lookup(called)
     (container_command,) = [each for each in TABLE if each.name == "redraft"]
     assert not {each.name for each in container_command.public_subcommands()} & {each.name for each in words}
+
+
+def test_a_count_of_keys_with_thousands_of_digits_is_an_error_of_the_client() -> None:
+    with pytest.raises(CommandError, match="Invalid arguments"):
+        numkeys_at(1)([b"ZUNION", b"1" * 5000, b"key"])
