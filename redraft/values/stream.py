@@ -289,7 +289,8 @@ class Stream:
         for node in self.nodes:
             node.check()
             assert node.ids
-        assert all(low.last < high.first for low, high in zip(self.nodes, self.nodes[1:], strict=False))
+        # Not `low.last`: XSETID may go back below an entry that was deleted.
+        assert all(low.ids[-1] < high.first for low, high in zip(self.nodes, self.nodes[1:], strict=False))
         assert self.top_id <= self.last_id <= MAX_ID
         for group in self.groups.values():
             group.check()

@@ -227,3 +227,17 @@ def test_a_stream_comes_back_with_its_groups(shell: Shell) -> None:
     assert (read.last_id, read.entries_read, list(read.pending)) == (7 << 64, 7, [9 << 64])
     assert read.pending[9 << 64] == group.pending[9 << 64]
     assert read.seen_ms == group.seen_ms
+
+
+def set_the_last_id_back(shell: Shell) -> None:
+    """Make a stream whose last id is below that of an entry which was deleted."""
+    for line in ("XADD s 1 a b", "XADD s 5 a b", "XDEL s 5", "XSETID s 2"):
+        shell.run(line)
+
+
+def test_a_stream_whose_last_id_was_set_back_is_read_from_the_image(shell: Shell) -> None:
+    set_the_last_id_back(shell)
+    shell("XADD", "s", "3", "a", "x" * 5000)  # too long for the first node
+    stream, _ = codec.decode(codec.encode(shell.keyspace.databases[0].peek(b"s"), None))
+    assert isinstance(stream, Stream)
+    assert [node.ids for node in stream.nodes] == [[1 << 64], [3 << 64]]
