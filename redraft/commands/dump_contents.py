@@ -64,12 +64,15 @@ def value_of(content: Content, limits: Thresholds) -> AnyValue:
 
 
 def _content_of_stream(stream: Stream) -> StreamContent:
-    nodes = [
-        contents.StreamNode(
-            node.first, node.last, node.deleted, node.names, list(zip(node.ids, node.entries, strict=True))
-        )
-        for node in stream.nodes
-    ]
+    nodes = []
+    above = stream.last_id + 1
+    for node in reversed(stream.nodes):
+        # XSETID may have gone back below a deleted entry. RESTORE demands that all ids ascend, so that id is left out.
+        last = node.last if node.last < above else node.ids[-1]
+        entries = list(zip(node.ids, node.entries, strict=True))
+        nodes.append(contents.StreamNode(node.first, last, node.deleted, node.names, entries))
+        above = node.first
+    nodes.reverse()
     groups = [
         contents.StreamGroup(
             name,

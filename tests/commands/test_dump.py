@@ -241,3 +241,13 @@ def test_a_stream_whose_last_id_was_set_back_is_read_from_the_image(shell: Shell
     stream, _ = codec.decode(codec.encode(shell.keyspace.databases[0].peek(b"s"), None))
     assert isinstance(stream, Stream)
     assert [node.ids for node in stream.nodes] == [[1 << 64], [3 << 64]]
+
+
+@pytest.mark.parametrize("added_bytes", [0, 5000])
+def test_the_dump_of_a_stream_whose_last_id_was_set_back_is_restored(shell: Shell, added_bytes: int) -> None:
+    set_the_last_id_back(shell)
+    if added_bytes:
+        shell("XADD", "s", "3", "a", "x" * added_bytes)
+        shell.run("XADD s 9 a b")
+    assert shell("RESTORE", "twin", 0, shell("DUMP", "s")) == OK
+    assert shell.run("XINFO STREAM twin FULL") == shell.run("XINFO STREAM s FULL")
