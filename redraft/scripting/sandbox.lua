@@ -7,7 +7,7 @@ local private = ...
 local type, error, pairs, setfenv, rawget, load, tonumber = type, error, pairs, setfenv, rawget, load, tonumber
 local getmetatable, setmetatable, loadstring, dump = getmetatable, setmetatable, loadstring, string.dump
 local sethook, getinfo, concat, foreach = debug.sethook, debug.getinfo, table.concat, table.foreach
-local match, sub = string.match, string.sub
+local match, sub, floor = string.match, string.sub, math.floor
 local native = {next = next, unpack = unpack, insert = table.insert, rawset = rawset, collectgarbage = collectgarbage}
 local create, resume, wrap = coroutine.create, coroutine.resume, coroutine.wrap
 local READONLY = 'Attempt to modify a readonly table'
@@ -118,14 +118,23 @@ function globals.setmetatable(...)
   return setmetatable(...)
 end
 
+-- The C int that Lua's functions make of an argument on x86-64: its lowest 32 bits. Nil if the argument is no number.
+local function c_int(value)
+  local n = tonumber(value)
+  if not n then return nil end
+  if not (n > -2 ^ 63 and n < 2 ^ 63) then return 0 end
+  n = (n < 0 and -floor(-n) or floor(n)) % 2 ^ 32
+  return n < 2 ^ 31 and n or n - 2 ^ 32
+end
+
 -- Lua 5.1.5 computes the number of results in 32 bits, and writes past its stack when that overflows (CVE-2025-46817).
 function globals.unpack(...)
   local t, first, last = ...
-  first, last = tonumber(first) or 1, tonumber(last)
-  if last and last - first >= 8000 then
-    error('too many results to unpack', 2)
-  end
-  return native.unpack(...)
+  if first == nil and last == nil or type(t) ~= 'table' then return native.unpack(...) end
+  first, last = first == nil and 1 or c_int(first), last == nil and #t or c_int(last)
+  if not first or not last then return native.unpack(...) end -- raises an error
+  if last - first >= 8000 then error('too many results to unpack', 2) end
+  return native.unpack(t, first, last)
 end
 
 -- Garbage is collected whole, whenever memory has doubled: in small steps, scripts that join long strings would reach the

@@ -64,6 +64,10 @@ FAILING = {
     "CVE-2022-24735: other functions for others": "redis.call = function() end",
     "CVE-2024-46981: collected values that act": "return newproxy(true)",
     "CVE-2025-46817: more results than a number has room for": "return unpack({}, '0', 2147483647)",
+    "the same without a last position": "return unpack({}, -2 ^ 31)",
+    "the same with a first position that is cut to 32 bits": "return unpack({}, 2 ^ 32, 2 ^ 31 - 1)",
+    "the same with a last position that is cut to 32 bits": "return unpack({}, 0, -2 ^ 31 - 1)",
+    "the same with a position that is not a number": "return unpack({}, 0 / 0, 2 ^ 31 - 1)",
     "CVE-2025-46818: strings that act for others": "getmetatable('').__index = function() end",
     "bytecode": "return loadstring(string.dump(function() end))()",
 }
