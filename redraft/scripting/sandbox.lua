@@ -7,7 +7,7 @@ local private = ...
 local type, error, pairs, setfenv, rawget, load, tonumber = type, error, pairs, setfenv, rawget, load, tonumber
 local getmetatable, setmetatable, loadstring, dump = getmetatable, setmetatable, loadstring, string.dump
 local sethook, getinfo, concat, foreach = debug.sethook, debug.getinfo, table.concat, table.foreach
-local match, sub, floor = string.match, string.sub, math.floor
+local match, sub, floor, select = string.match, string.sub, math.floor, select
 local native = {next = next, unpack = unpack, insert = table.insert, rawset = rawset, collectgarbage = collectgarbage}
 local create, resume, wrap = coroutine.create, coroutine.resume, coroutine.wrap
 local READONLY = 'Attempt to modify a readonly table'
@@ -252,10 +252,11 @@ local tables = add('table', table)
 function tables.insert(...)
   local t, place, value = ...
   if behind[t] then error(READONLY, 0) end
-  if type(t) == 'table' and value ~= nil and (tonumber(place) or 0) < -1e6 then
-    for i = #t + 1, tonumber(place) + 1, -1 do t[i] = t[i - 1] end -- as Lua does, but so that the script can be ended
-  end
-  return native.insert(...)
+  place = select('#', ...) == 3 and type(t) == 'table' and c_int(place)
+  if not place or #t - place < 1e6 then return native.insert(...) end
+  -- So many elements are moved here, as Lua would move them, so that the script can be ended meanwhile.
+  for i = #t + 1, place + 1, -1 do native.rawset(t, i, rawget(t, i - 1)) end
+  native.rawset(t, place, value)
 end
 
 function tables.foreach(...)

@@ -42,6 +42,8 @@ ENDLESS = {
     "a pattern of long ways": "return ('a'):rep(1e5):find('.-.-.-b')",
     "a pattern that goes deep": "return ('a'):rep(1e5):match(('a?'):rep(1e3) .. 'b')",
     "inserting far away": "table.insert({}, '-2147483648', 1)",
+    "inserting far away, in 32 bits": "table.insert({}, 2 ^ 31, 1)",
+    "inserting nil far away": "table.insert({}, -2 ^ 31, nil)",
     "nothing, repeated": "while true do ('').rep('', 2 ^ 31 - 1) end",
 }
 """They go on until they are ended."""
