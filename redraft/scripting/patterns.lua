@@ -12,6 +12,7 @@ local huge, raise = math.huge, private.raise
 
 local STEPS = private.STEPS -- that Lua's matcher may take
 local DEEPEST = 200 -- repetitions in one pattern that Lua's matcher may have
+local SHORT = 100 -- bytes of a pattern up to which one try of it counts as one step
 local KNOWN = 1000 -- patterns that are remembered
 
 -- The end of the item (a character, an escape, a set) that begins at a place, or nil if it has none.
@@ -32,7 +33,7 @@ local longest, known = {}, 0
 
 local function measure(pattern)
   if type(pattern) ~= 'string' then return huge end
-  local at, tries, repeated, pending = 1, 1, 0, false
+  local at, tries, repeated, pending = 1, #pattern > SHORT and #pattern or 1, 0, false
   local from_anywhere = 1
   if sub(pattern, 1, 1) == '^' then from_anywhere, at = 0, 2 end
   local powers = from_anywhere
@@ -42,10 +43,11 @@ local function measure(pattern)
       at = at + 1
     else
       if pending then powers, pending = powers + 1, false end -- what follows a repetition can send it back
-      local stop = item_end(pattern, at)
+      local escape = sign == '%' and match(pattern, '^[bf]', at + 1)
+      local stop = escape == 'b' and at + 3 or item_end(pattern, escape and at + 2 or at)
       if not stop then break end
-      if sign == '%' and find(pattern, '^[bf]', at + 1) then stop = stop + 2 end
-      local quantifier = sub(pattern, stop + 1, stop + 1)
+      if escape == 'b' then powers = powers + 1 end -- it may walk to the end of the text
+      local quantifier = not escape and sub(pattern, stop + 1, stop + 1)
       if quantifier == '*' or quantifier == '+' or quantifier == '-' then
         pending, repeated, at = true, repeated + 1, stop + 2
       elseif quantifier == '?' then
@@ -272,8 +274,10 @@ end
 
 function strings.gmatch(...)
   local text, pattern = ...
+  -- To gmatch, a '^' is a character like others.
+  if type(pattern) == 'string' and byte(pattern) == 94 then pattern = '%' .. pattern end
   if not takes_long(text, pattern) then return gmatch(...) end
-  local pieces, at = parse(pattern), 1 -- to gmatch, a '^' is a character like others
+  local pieces, at = parse(pattern), 1
   return function()
     local start, stop, captures = search(text, at, pieces, false)
     if not start then return nil end
