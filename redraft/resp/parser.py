@@ -6,7 +6,7 @@ many elements as a header announces. So:
 
 * a small chunk that holds one command is cut at line ends; if packing the pieces gives the same bytes, that was it;
 * a chunk goes to hiredis only when nothing is pending, it begins with `*`, it is too short to hold an argument over the
-  limit, and no header in it announces 100,000 elements or more (`_HUGE_HEADER`, a search at C speed); before AUTH,
+  limit, and its headers do not announce too many elements (`_announces_too_much`, a search at C speed); before AUTH,
   only if it is harmless besides (`_is_harmless`);
 * what hiredis returns is believed if no argument has a carriage return, a `$` or a `*` in it (so that wherever
   `\\r\\n$` and `\\r\\n*` stand, a header begins), and the chunk holds one `\\r\\n$` for each argument and one
@@ -32,10 +32,12 @@ import hiredis
 
 from redraft.resp.strict import UNAUTHENTICATED_BULK_MAX, ProtocolError, StrictParser
 
-_HUGE_HEADER = re.compile(rb"\*[0-9]{6}")
+MOST_ANNOUNCED = 100_000
+"""The headers of a chunk that announce a thousand elements or more must together stay below this."""
+_LARGE_HEADER = re.compile(rb"\*([0-9]{4,19})\r")
 _LONG_HEADER = re.compile(rb"\*[0-9]{2}")
-_HUGE_REPLY_HEADER = re.compile(rb"[~>%][0-9]{6}")
-"""RESP3's sets, pushes and maps. This search is slow, so three fast ones (memchr) ask first whether there is any."""
+_LARGE_REPLY_HEADER = re.compile(rb"[~>%|]([0-9]{4,19})\r")
+"""RESP3's sets, pushes, maps and attributes. This search is slow, so fast ones (memchr) ask first if there is any."""
 SINGLE_BYTES = 1024
 SINGLE_ARGUMENTS = 31
 """A chunk up to this size may be one command: cutting it at line ends and packing it again takes half of what hiredis
@@ -53,6 +55,14 @@ def pack_large(command: Sequence[bytes]) -> bytes:
     pieces[::3] = [b"$%d\r\n" % len(each) for each in command]
     pieces[1::3] = command
     return b"".join([b"*%d\r\n" % len(command), *pieces])
+
+
+def _announces_too_much(data: bytes) -> bool:
+    """Whether hiredis might reserve much memory for elements that a chunk only announces. Headers may be nested."""
+    counts = _LARGE_HEADER.findall(data)
+    if b"~" in data or b">" in data or b"%" in data or b"|" in data:
+        counts += _LARGE_REPLY_HEADER.findall(data)
+    return bool(counts) and sum(map(int, counts)) >= MOST_ANNOUNCED
 
 
 def _is_harmless(data: bytes) -> bool:
@@ -189,8 +199,7 @@ class RequestParser:
             data[:1] == b"*"
             and (self._authenticated or _is_harmless(data))
             and len(data) <= strict.max_bulk_bytes
-            and _HUGE_HEADER.search(data) is None
-            and not ((b"~" in data or b">" in data or b"%" in data) and _HUGE_REPLY_HEADER.search(data))
+            and not _announces_too_much(data)
         ):
             return self._feed_many(data)
         strict.feed(data)

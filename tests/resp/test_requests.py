@@ -277,6 +277,8 @@ def test_a_pipeline_cut_anywhere_gives_the_same_commands(read: Callable[..., Out
         packed(b"PING") + b"*2000000000\r\n",
         packed(b"PING") + b">2000000000\r\n",
         packed(b"PING") + b"~2000000000\r\n",
+        packed(b"PING") + b"|20000000\r\n",
+        pytest.param(b"*99999\r\n" * 100, id="nested arrays"),
         b"*2\r\n$1\r\naxx~2000000000\r\n",
         b"*2\r\n$1\r\na\r\n$2000000\r\n",
     ],
