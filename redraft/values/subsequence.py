@@ -25,6 +25,11 @@ class Match(NamedTuple):
         return self.first[1] - self.first[0] + 1
 
 
+def _places(backwards: bytes, byte: int) -> int:
+    """The bit vector with a 1 at each position at which a string, given backwards, has this byte."""
+    return int(backwards.translate(b"0" * byte + b"1" + b"0" * (255 - byte)), 2)
+
+
 class Table:
     """The table of two strings."""
 
@@ -32,9 +37,8 @@ class Table:
         self._first = first
         self._second = second
         columns = (1 << len(second)) - 1
-        places: dict[int, int] = {}
-        for position, byte in enumerate(second):
-            places[byte] = places.get(byte, 0) | 1 << position
+        backwards = second[::-1]
+        places = {byte: _places(backwards, byte) for byte in set(first) if byte in second}
         row = columns
         self._rows = [row]
         for byte in first:
@@ -44,10 +48,7 @@ class Table:
 
     def length(self) -> int:
         """The length of the longest common subsequence."""
-        return self._value(len(self._first), len(self._second))
-
-    def _value(self, row: int, column: int) -> int:
-        return column - (self._rows[row] & (1 << column) - 1).bit_count()
+        return len(self._second) - self._rows[-1].bit_count()
 
     def walk(self) -> tuple[bytes, list[Match]]:
         """The subsequence, and the runs that it is made of, the last one first."""
@@ -56,6 +57,7 @@ class Table:
         matches: list[Match] = []
         run: list[int] | None = None  # positions: begin and end in the first, begin and end in the second
         row, column = len(first), len(second)
+        bits, bits_row = b"", 0  # a row as bytes: to look at one bit of an integer would cost its whole length
         while row and column:
             ended = False
             if first[row - 1] == second[column - 1]:
@@ -70,10 +72,13 @@ class Table:
                     ended = True
                 ended = ended or run[0] == 0 or run[2] == 0
             else:
-                if self._value(row - 1, column) > self._value(row, column - 1):
-                    row -= 1
-                else:
+                if bits_row != row:
+                    bits, bits_row = self._rows[row].to_bytes((len(second) + 7) >> 3, "little"), row
+                # Redis goes up only if the value above is larger than that to the left: where the row grows here.
+                if bits[column - 1 >> 3] >> (column - 1 & 7) & 1:
                     column -= 1
+                else:
+                    row -= 1
                 ended = run is not None
             if ended and run is not None:
                 matches.append(Match((run[0], run[1]), (run[2], run[3])))

@@ -7,6 +7,7 @@ since its deadline is past.
 from __future__ import annotations
 
 import random
+import time
 
 import pytest
 
@@ -564,3 +565,10 @@ def test_sums_of_random_numbers_are_those_of_redis(shell: Shell, redis_server: R
             assert shell("INCRBYFLOAT", "k", second) == real("INCRBYFLOAT", "k", second), (seed, first, second)
     finally:
         real.close()
+
+
+def test_lcs_of_a_short_string_and_a_long_one_takes_no_quadratic_time(shell: Shell) -> None:
+    shell("MSET", "short", "xy", "long", "xay" + "ab" * 100_000)
+    began = time.process_time()
+    assert shell("LCS", "short", "long") == b"xy"
+    assert time.process_time() - began < 2  # a fiftieth of that; several times as much if the time is quadratic
