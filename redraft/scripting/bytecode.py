@@ -23,7 +23,7 @@ _OF_TABLES = frozenset({5, 6, 11})
 """Operations that take a function out of a table: GETGLOBAL, GETTABLE, SELF."""
 _MOST_REGISTERS = 250
 
-_DEFINED = re.compile(rb"function\s+([A-Za-z_]\w*)|([A-Za-z_]\w*)\s*=\s*function")
+_DEFINED = re.compile(rb"function\s+([A-Za-z_]\w*)|\b([A-Za-z_]\w*)\s*=\s*function")
 _RETURNED = re.compile(rb"return\s+([A-Za-z_]\w*)\s*[(\"'{\[]")
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import lupa.lua51
 import pytest
 
@@ -45,3 +47,9 @@ def test_a_function_of_more_parameters_than_registers_is_refused() -> None:
     names = ",".join(f"p{number}" for number in range(199))
     answer = evaluate(Interpreter(memory_limit=1 << 24), f"local f = function({names}, ...) end")
     assert answer.text == "ERR Error compiling script (new function): function or expression too complex"
+
+
+def test_a_long_word_in_a_script_takes_no_quadratic_time(lua: lupa.lua51.LuaRuntime) -> None:
+    began = time.process_time()
+    assert len(changes(lua, b"return tostring('" + b"a" * 30_000 + b"')")) == 1
+    assert time.process_time() - began < 1  # a hundredth of that; several times as much if the time is quadratic
