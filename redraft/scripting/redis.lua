@@ -3,6 +3,7 @@
 local private, host = ...
 local select, type, error, unpack, tonumber, tostring = select, type, error, unpack, tonumber, tostring
 local format, concat, find, match = string.format, table.concat, string.find, string.match
+local byte, sub = string.byte, string.sub
 
 -- What the host answers beside a text that is no string of the script's.
 local STATUS, ERROR, OWN_ERROR, STOP = 1, 2, 3, private.STOP
@@ -98,7 +99,10 @@ end
 function redis.error_reply(...)
   local text = ...
   if select('#', ...) ~= 1 or type(text) ~= 'string' then return {err = 'ERR wrong number or type of arguments'} end
-  text = match(text, '^%-?[\r\n]*(.-)[\r\n]*$')
+  -- One pattern for both ends would take quadratic time in Lua's matcher, which cannot be interrupted.
+  local first, last = match(text, '^%-?[\r\n]*()'), #text
+  while byte(text, last) == 10 or byte(text, last) == 13 do last = last - 1 end
+  text = sub(text, first, last)
   return {err = find(text, ' ', 1, true) and text or 'ERR ' .. text}
 end
 

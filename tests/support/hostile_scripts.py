@@ -48,6 +48,7 @@ ENDLESS = {
     "inserting far away": "table.insert({}, '-2147483648', 1)",
     "inserting far away, in 32 bits": "table.insert({}, 2 ^ 31, 1)",
     "inserting nil far away": "table.insert({}, -2 ^ 31, nil)",
+    "line ends": "while true do redis.error_reply('a' .. ('\\n'):rep(1e4) .. 'a' .. ('\\n'):rep(1e4)) end",
     "nothing, repeated": "while true do ('').rep('', 2 ^ 31 - 1) end",
 }
 """They go on until they are ended."""
