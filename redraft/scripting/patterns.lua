@@ -8,7 +8,7 @@ local private, host = ...
 local select, type, tonumber, tostring, unpack = select, type, tonumber, tostring, unpack
 local byte, char, find, sub, concat = string.byte, string.char, string.find, string.sub, table.concat
 local gmatch, gsub, match, rep = string.gmatch, string.gsub, string.match, string.rep
-local huge, raise = math.huge, private.raise
+local huge, modf, raise = math.huge, math.modf, private.raise
 
 local STEPS = private.STEPS -- that Lua's matcher may take
 local DEEPEST = 200 -- repetitions in one pattern that Lua's matcher may have
@@ -236,6 +236,7 @@ end
 
 local function first_place(text, from)
   from = tonumber(from) or 1
+  from = from ~= from and 1 or (modf(from))
   if from < 0 then from = #text + from + 1 end
   return from < 1 and 1 or from > #text and #text + 1 or from
 end

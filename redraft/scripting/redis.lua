@@ -122,7 +122,7 @@ function redis.log(...)
   if select('#', ...) < 2 then refuse('redis.log() requires two arguments or more.') end
   local level = tonumber((...))
   if not level then refuse('First argument must be a number (log level).') end
-  if level < 0 or level >= 4 then refuse('Invalid debug level.') end
+  if not (level >= 0 and level < 4) then refuse('Invalid debug level.') end
   local words = {}
   for i = 2, select('#', ...) do
     local word = select(i, ...)
@@ -143,7 +143,7 @@ end
 function redis.set_repl(...)
   if select('#', ...) ~= 1 then refuse('redis.set_repl() requires two arguments.') end
   local flags = tonumber((...)) or 0
-  if flags < 0 or flags >= 4 then
+  if not (flags >= 0 and flags < 4) then
     refuse('Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.')
   end
   answer(true, host.set_repl(flags))

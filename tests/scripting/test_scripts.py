@@ -218,3 +218,16 @@ def test_no_lua_state_draws_what_an_earlier_one_did() -> None:
         lua.reset()
     assert len(draws) == 5
     assert {evaluate(lua, "math.randomseed(7) return math.random(1e9)") for _ in range(3)} == {266444197}
+
+
+@pytest.mark.parametrize(
+    ("call", "answer"),
+    [
+        ("redis.log, 0 / 0, 'text'", b"ERR Invalid debug level."),
+        ("redis.set_repl, 0 / 0", b"ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE."),
+        ("string.find, ('a'):rep(1e6), ('a'):rep(1e5), 2.5, true", 2),
+        ("string.find, ('a'):rep(1e6), ('a'):rep(1e5), 0 / 0, true", 1),
+    ],
+)
+def test_a_number_that_is_no_integer_raises_nothing_in_python(lua: Interpreter, call: str, answer: Any) -> None:
+    assert evaluate(lua, f"return (select(2, pcall({call})))") == answer
