@@ -247,7 +247,7 @@ def _array(out: list[bytes], value: Any, protocol: int) -> None:
 
 def _verbatim(out: list[bytes], value: Verbatim, protocol: int) -> None:
     if protocol == 3:
-        out.append(b"=%d\r\n%b:%b\r\n" % (len(value.text) + 4, value.form.encode(), value.text))
+        out.append(b"=%d\r\n%b:%b\r\n" % (len(value.text) + 4, value.form.encode("latin-1"), value.text))
     else:
         out.append(b"$%d\r\n%b\r\n" % (len(value.text), value.text))
 

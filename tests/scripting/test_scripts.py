@@ -231,3 +231,8 @@ def test_no_lua_state_draws_what_an_earlier_one_did() -> None:
 )
 def test_a_number_that_is_no_integer_raises_nothing_in_python(lua: Interpreter, call: str, answer: Any) -> None:
     assert evaluate(lua, f"return (select(2, pcall({call})))") == answer
+
+
+def test_the_format_of_a_verbatim_string_has_three_bytes_whatever_they_are(lua: Interpreter) -> None:
+    reply = evaluate(lua, r"return {verbatim_string = {format = '\255ab', string = 'text'}}")
+    assert encode(reply, 3) == b"=8\r\n\xffab:text\r\n"
