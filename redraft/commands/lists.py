@@ -1,13 +1,12 @@
 """Lists (Redis: t_list.c). The value is `values.list.List`.
 
 `take` and `move` are also what the blocking commands do.
-
-The file is long because a family of commands is one file, and each command is declared beside its function.
 """
 
 from __future__ import annotations
 
 from functools import partial
+from itertools import islice
 from typing import Any
 
 from redraft.commands import errors, parse
@@ -381,26 +380,8 @@ def lpos(context: Context, argv: list[bytes]) -> Any:
     held = context.collection(argv[1], List)
     if held is None:
         return None if count is None else []
-    found = _positions(held, argv[2], rank, 1 if count is None else count or held.size, most or held.size)
+    from_rank = islice(held.positions(argv[2], most or held.size, left=rank > 0), abs(rank) - 1, None)
+    found = list(islice(from_rank, 1 if count is None else count or None))
     if count is None:
         return found[0] if found else None
     return found
-
-
-def _positions(held: List, element: bytes, rank: int, count: int, most: int) -> list[int]:
-    """Up to `count` positions of an element, beginning with its `rank`th one, among the first `most` that are looked
-    at; from the end for a negative rank."""
-    if rank > 0:
-        start, end = 0, min(most, held.size)
-    else:
-        start, end = max(0, held.size - most), held.size
-    found: list[int] = []
-    position = held.position(element, start)
-    while 0 <= position < end:
-        found.append(position)
-        if rank > 0 and len(found) == rank - 1 + count:
-            break
-        position = held.position(element, position + 1)
-    if rank < 0:
-        found.reverse()
-    return found[abs(rank) - 1 :][:count]

@@ -145,21 +145,26 @@ class List:
         self.pop(self.size - end, left=False)
         self.pop(start, left=True)
 
-    def position(self, element: bytes, start: int = 0) -> int:
-        """The first position of an equal element, from `start` on; -1 when there is none."""
-        if start >= self.size:
-            return -1
-        number, offset = self._find(start)
-        passed = start - offset
-        for block in self.blocks[number:]:
+    def position(self, element: bytes) -> int:
+        """The first position of an equal element; -1 when there is none."""
+        passed = 0
+        for block in self.blocks:
             if element in block:
-                try:
-                    return passed + block.index(element, offset)
-                except ValueError:
-                    pass  # only before `start`
+                return passed + block.index(element)
             passed += len(block)
-            offset = 0
         return -1
+
+    def positions(self, element: bytes, most: int, *, left: bool) -> Iterator[int]:
+        """The positions of equal elements among the `most` that stand nearest to an end, beginning at that end."""
+        passed = 0
+        for block in self.blocks if left else reversed(self.blocks):
+            if passed >= most:
+                return
+            if element in block:
+                for distance, each in enumerate((block if left else block[::-1])[: most - passed], passed):
+                    if each == element:
+                        yield distance if left else self.size - 1 - distance
+            passed += len(block)
 
     def remove(self, element: bytes, most: int, *, left: bool) -> int:
         """Remove up to `most` equal elements, beginning at an end; how many."""

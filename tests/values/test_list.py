@@ -8,8 +8,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from redraft.commands.lists import lpos
 from redraft.errors import DamagedDataError
 from redraft.values.list import FULL_BLOCK, SPLIT_BLOCK, List
+from support.shell import Shell
 from support.tries import tries
 
 elements = st.lists(st.sampled_from([b"a", b"b", b"c", b"d"]), min_size=1, max_size=6)
@@ -76,10 +78,11 @@ def test_a_list_is_a_list(steps: list[tuple[object, ...]], seed: int) -> None:
             assert held.slice(start, end) == model[start:end]
             if start < len(model):
                 assert held.get(start) == model[start]
-                found = held.position(model[start], start)
-                assert found == start
-            absent = model.index(b"c", start) if b"c" in model[start:] else -1
-            assert held.position(b"c", start) == absent
+            equal = [position for position, element in enumerate(model) if element == b"c"]
+            assert held.position(b"c") == (equal[0] if equal else -1)
+            assert list(held.positions(b"c", end, left=True)) == [each for each in equal if each < end]
+            from_end = [each for each in reversed(equal) if each >= start]
+            assert list(held.positions(b"c", len(model) - start, left=False)) == from_end
     assert list(held) == model
     assert list(List.decode(b"".join(held.freeze().pieces()))) == model
 
@@ -120,3 +123,24 @@ def test_the_estimate_of_memory_is_near_the_truth() -> None:
 def test_damage_is_refused(payload: bytes) -> None:
     with pytest.raises(DamagedDataError):
         List.decode(payload)
+
+
+@pytest.mark.parametrize(
+    ("options", "answer"),
+    [("a RANK -1", 4 * FULL_BLOCK - 1), ("a RANK -2 COUNT 1", [4 * FULL_BLOCK - 2]), ("b MAXLEN 5", None)],
+)
+def test_lpos_looks_at_no_more_blocks_than_it_must(options: str, answer: object) -> None:
+    compared = []
+
+    class Counted(bytes):
+        __hash__ = bytes.__hash__
+
+        def __eq__(self, other: object) -> bool:
+            compared.append(other)
+            return super().__eq__(other)
+
+    shell = Shell()
+    shell("RPUSH", "list", *["a"] * (4 * FULL_BLOCK))
+    element, *rest = options.encode().split()
+    assert lpos(shell.context, [b"LPOS", b"list", Counted(element), *rest]) == answer
+    assert 0 < len(compared) <= FULL_BLOCK
