@@ -26,4 +26,4 @@ REASONS = {
     **{name.encode(): f"not offered yet: {reason}" for name, reason in NOT_YET.items()},
     **{name.encode(): f"not offered: {reason}" for name, reason in NOT_OFFERED.items()},
 }
-"""Why a command is not here, for the end of a sentence, by its full lower-case name (`failover`, `acl|load`)."""
+"""The reason that ends the error text, by the command's full lower-case name (`failover`, `acl|load`)."""

@@ -37,7 +37,7 @@ class _Field:
         return (self.offset + self.width + 7) >> 3
 
     def read(self, value: StringValue) -> int:
-        """The integer; a string goes on with zeros."""
+        """The integer. Bits beyond the end of the string count as zeros."""
         number = self._window(value) >> self._shift & (1 << self.width) - 1
         return number - (1 << self.width) if self.signed and number >> self.width - 1 else number
 
@@ -79,13 +79,13 @@ class _Operation:
     overflow: bytes = b"wrap"
 
     def change(self, buffer: bytearray) -> int | None:
-        """Do a SET or an INCRBY; its reply."""
+        """Do a SET or an INCRBY, and return its reply."""
         field = self.field
         old = field.read(buffer)
         if self.name == b"incrby":
             number = old + self.number
         else:
-            # As Redis: what is negative is a large one to an unsigned field.
+            # As in Redis, an unsigned field takes a negative number for a large positive one.
             number = self.number if field.signed else self.number & parse.UINT64_MAX
         new = field.maybe_fitted(number, self.overflow)
         if new is None:

@@ -29,7 +29,7 @@ _NOT_OF_SEVERAL = "ERR BITOP NOT must be called with a single source key."
 
 _INVERTED = bytes(range(255, -1, -1))
 _UNIFORM = {0: b"\xff" * SLICE_BYTES, 1: bytes(SLICE_BYTES)}
-"""By the bit that is sought: a slice without it."""
+"""For each bit that BITPOS may look for, a slice in which that bit does not occur."""
 
 _bitmap = partial(command, group="bitmap", acl="bitmap", keys=(1, 1, 1))
 
@@ -115,7 +115,7 @@ def _pieces(value: StringValue, bits: range) -> Iterator[tuple[int, bytes]]:
 
 
 def _edges(value: StringValue, bits: range) -> tuple[int, int]:
-    """What stands in the first byte of a range before it, and in its last byte after it; the rest being zeros."""
+    """The bits of a range's first byte that lie before the range, and those of its last byte that lie after it."""
     before = value[bits.start >> 3] & ~(0xFF >> (bits.start & 7))
     after = value[(bits.stop - 1) >> 3] & (0xFF >> ((bits.stop - 1) & 7) + 1)
     return before, after
@@ -173,7 +173,7 @@ def bitpos(context: Context, argv: list[bytes]) -> Any:
 
 
 def _first(value: StringValue, bits: range, bit: int) -> int:
-    """The position of the first bit of a range that is `bit`, or one that is not below the range's end."""
+    """The position of the first bit of a range that is `bit`, or a position beyond the range if there is none."""
     for start, piece in _pieces(value, bits):
         if piece == _UNIFORM[bit][: len(piece)]:
             continue
@@ -221,7 +221,7 @@ def _combined(operation: Callable[[int, int], int], sources: list[StringValue], 
     result = bytearray(size)
     for start in range(0, size, SLICE_BYTES):
         stop = min(start + SLICE_BYTES, size)
-        # Little endian: what lacks at the end is what a smaller integer lacks at its top.
+        # In little-endian order, the bytes that a shorter string lacks are the leading zeros of its integer.
         parts = [int.from_bytes(source[start:stop], "little") for source in sources]
         result[start:stop] = reduce(operation, parts).to_bytes(stop - start, "little")
     return result

@@ -27,14 +27,14 @@ def timeout_ms(word: bytes) -> int:
     if seconds is None:
         raise CommandError(errors.TIMEOUT_NOT_A_FLOAT)
     milliseconds = seconds * 1000
-    if not -1 < milliseconds < INT64_MAX:  # what does not fit comes out as negative there
+    if not -1 < milliseconds < INT64_MAX:  # in Redis, a time that overflows comes out as negative
         raise CommandError(errors.TIMEOUT_NEGATIVE)
     return math.ceil(milliseconds)
 
 
 def asked_again(argv: list[bytes], passed_ms: int) -> list[bytes]:
-    """A blocking command with what is left of its time when its client has waited for so long: a moment at least. One
-    that says no time is as it was: it will be refused."""
+    """The blocking command with its timeout shortened by `passed_ms`, to 1 ms at least. A command that waits for ever,
+    or whose timeout is invalid, is returned unchanged."""
     name = argv[0].lower()
     in_ms = name.startswith(b"x")
     if in_ms:

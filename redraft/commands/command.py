@@ -38,7 +38,7 @@ KeyFinder = Callable[[list[bytes]], list[int]]
 SecretFinder = Callable[[list[bytes]], Iterable[int]]
 Strays = Callable[[list[bytes]], bool]
 NoChange = Callable[["Callable[[bytes], Any]", list[bytes]], bool]
-"""Told how to look for the value of a key, and a call: whether that changes nothing as things are."""
+"""Takes a function that returns a key's value, and a call; returns whether the call would change nothing now."""
 REDACTED = b"(redacted)"
 
 FLAGS = (
@@ -139,25 +139,26 @@ class Command:
     """Executes several calls in a row at once, for the same replies in less time; returns None if it does not apply to
     them. For a tried command it may execute only the first few (`shard.trial.Trial.begin_call`)."""
     level: int = FIRST
-    """The feature level that it came with (`levels`)."""
+    """The feature level that introduced the command (`levels`)."""
     internal: bool = False
-    """It is a word of the log: nodes put it there by themselves, and to clients it does not exist."""
+    """Whether only nodes may put the command into the log. To clients it does not exist."""
     enabled_by: str = ""
     """The option that lets clients call it: `yes`, `local` or `no` (Redis: allowProtectedAction)."""
     syntax: str = ""
     """Its arguments, as `commands.syntax` reads them."""
     history: str = ""
-    """What else changed in which version of Redis: `2.4.0 Takes several keys; 7.0.0 …`. New arguments tell theirs."""
+    """What else changed in which version of Redis: `2.4.0 Takes several keys; 7.0.0 …`. (A new argument has its
+    version in `syntax`.)"""
     deprecated: str = ""
-    """Since when, and what is called in its place: ``6.2.0 `LMOVE` …``."""
+    """The version that deprecated the command, and its replacement: ``6.2.0 `LMOVE` …``."""
     traits: frozenset[str] = frozenset()
     """What a node must know of it (see `commands.traits`)."""
     joined: Joined | None = None
     """How calls in a row are logged."""
     events: EventRule = ""
-    """What is told of keys that it has changed (`commands.events`)."""
+    """The keyspace events of the keys that it changes (`commands.events`)."""
     secrets: SecretFinder | None = None
-    """Finds the positions of passwords in a call: people who look at commands do not see them."""
+    """Finds the positions of passwords in a call: SLOWLOG and MONITOR hide them."""
     changes_nothing: NoChange | None = None
     """Of a write: whether a call changes nothing, so that it is executed as a read and costs no entry."""
     strays: Strays | None = None
@@ -170,25 +171,25 @@ class Command:
     may_change_nothing: bool = field(init=False)
     """Whether it writes, and may change nothing as things are."""
     reply_tells: bool = field(init=False)
-    """Whether it reads one key, and a reply that says something means that the key is there."""
+    """Whether it reads one key, and a reply that is not null, empty or 0 means that the key exists."""
     null_tells: bool = field(init=False)
-    """Whether null, then, means that it is not."""
+    """Whether, besides, a null reply means that the key does not exist."""
     looks: bool = field(init=False)
-    """Whether it writes, and may look for some of its keys as a read does."""
+    """Whether it is a write that looks some of its keys up as a read does, which counts as a hit or a miss."""
     blocking: bool = field(init=False)
     """Whether it may wait for its keys (see `blocks`)."""
     tried: bool = field(init=False)
     """Whether the leader executes the command on trial (`shard.trial`); set from its traits."""
     needs_leader: bool = field(init=False)
-    """Whether only the leader can execute it: data, the watching of it, and who the members are."""
+    """Whether it needs the leader: data commands do, and session commands with the trait `for_leader`."""
     goes_alone: bool = field(init=False)
-    """Whether the router must look at each call: it is the node's own business, may wait, runs a script, or
+    """Whether the router must look at each call: the command is a session command, may wait, runs a script, or
     walks through values."""
     is_light: bool = field(init=False)
-    """Whether each call takes about as long as any other, and its reply is short, so that clients may wait for each
-    other's. (SET is so where it has no options: it may be asked for the old value.)"""
+    """Whether each call takes about as long as any other, and its reply is short, so that the calls of several clients
+    may be passed on together. (SET is light only without options, since GET makes it answer the old value.)"""
     calls: int = 0
-    """How often it was executed here for a client, in so many `nanoseconds`."""
+    """How often this node has executed it for a client. `nanoseconds` is the time that all these calls took."""
     passed_calls: int = 0
     """How often another node has executed it for a client of this one."""
     nanoseconds: int = 0
@@ -258,7 +259,7 @@ class Command:
 
     @property
     def has_keys(self) -> bool:
-        """Whether a call may name keys: what stands where others have theirs may be a shard channel."""
+        """Whether a call may name keys. Some commands declare a shard channel in a key's position; that is no key."""
         return bool(self.first_key or self.find_keys) and self.key_access != "not_key"
 
     def accesses(self) -> list[KeyAccess]:

@@ -31,15 +31,15 @@ def _add(context: Context, key: bytes, increment: int) -> int:
 
 
 def _add_run(context: Context, keys: list[bytes], increments: Iterable[int]) -> list[Any] | None:
-    """`_add` for each key in turn; None, and nothing is done, where one would fail, has a deadline, or a string that is
-    changed in place."""
+    """Do `_add` for each key in turn. Returns None, and changes nothing, if an addition would fail, or a key has a
+    deadline or holds a `bytearray`."""
     db = context.db
     if db.deadlines and not db.deadlines.keys().isdisjoint(keys):
         return None
     peek = db.peek
     numbers: dict[bytes, int] = {}
     replies: list[Any] = []
-    for key, increment in zip(keys, increments, strict=False):  # (of `repeat` there is no end)
+    for key, increment in zip(keys, increments, strict=False):  # `increments` may be endless
         number = numbers.get(key)
         if number is None:
             value = peek(key)

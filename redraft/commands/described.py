@@ -151,7 +151,7 @@ def _argument(argument: Argument) -> Map:
 
 
 def _history(told: str, arguments: tuple[Argument, ...]) -> list[tuple[str, str]]:
-    """What came with which version: arguments, and what is told besides."""
+    """The changes of each version: the arguments that it added, and what the declaration's `history` says."""
     came: dict[str, list[str]] = {}
     for argument in syntax.walk(arguments):
         if argument.since is not None:

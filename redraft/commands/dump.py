@@ -2,7 +2,7 @@
 
 What RESTORE takes lies in the log as it came; it is unpacked by every replica, and refused by all or by none.
 
-What this leaves out: access times and frequencies, which redraft does not keep: IDLETIME and FREQ are checked and then
+What this leaves out: access times and frequencies, which are not replicated. IDLETIME and FREQ are checked and then
 forgotten.
 """
 
@@ -74,7 +74,7 @@ def restore(context: Context, argv: list[bytes]) -> Any:
     if deadline_ms and not absolute:
         deadline_ms += context.now_ms
     context.delete(key)
-    # A deadline past all time is in the past: Redis's sum wraps round.
+    # A deadline that overflows 64 bits counts as past, because it wraps round in Redis.
     if deadline_ms and not context.now_ms < deadline_ms <= INT64_MAX:
         return OK
     context.db.put(key, value, keeps_deadline=False)

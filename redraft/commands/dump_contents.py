@@ -1,4 +1,4 @@
-"""Values and the contents of payloads: each made from the other."""
+"""Conversion between values and the contents of DUMP payloads (`rdb.contents`), in both directions."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from redraft.values.value import AnyValue
 
 
 def content_of(value: AnyValue) -> Content:
-    """What a value says. It is read at once, and not to be kept while the value changes."""
+    """A value's contents. They share lists with the value, so the caller must use them before it changes."""
     match value:
         case bytes() | bytearray():
             return StringContent(bytes(value))
@@ -44,7 +44,7 @@ def content_of(value: AnyValue) -> Content:
 
 
 def value_of(content: Content, limits: Thresholds) -> AnyValue:
-    """The value that says the same, encoded by these thresholds. The contents' lists are the value's from now on."""
+    """The value of these contents, encoded by these thresholds. It takes over the lists of the contents."""
     match content:
         case StringContent(data):
             return data

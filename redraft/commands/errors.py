@@ -1,4 +1,4 @@
-"""Every error text that clients see from commands, word for word as Redis 7.0 has it (shared.c, object.c, t_*.c)."""
+"""The error texts that several commands share, word for word as Redis 7.0 has it (shared.c, object.c, t_*.c)."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ WATCH_INSIDE_MULTI = "ERR WATCH inside MULTI is not allowed"
 EXEC_ABORT = "EXECABORT Transaction discarded because of previous errors."
 CROSS_SLOT = "CROSSSLOT Keys in request don't hash to the same slot"
 MONITORS = "ERR Replica can't interact with the keyspace"
-"""To a client that sees what others do (Redis takes it for a replica)."""
+"""For a client in MONITOR mode that calls a data command (Redis takes such a client for a replica)."""
 NOT_IN_MULTI = "ERR Command not allowed inside a transaction"
 ONLY_LISTENS = (
     "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this"
@@ -55,7 +55,7 @@ ONLY_LISTENS = (
 )
 PROTO_VERSION = "NOPROTO unsupported protocol version"
 _OF_SLOTS = ("CROSSSLOT ", "CLUSTERDOWN ")
-"""Begin what is answered to a command whose keys no node can serve, or not now."""
+"""The prefixes of the errors for a command whose keys no node can serve, now or ever."""
 
 
 def invalid_expire(command_name: bytes) -> CommandError:
@@ -87,8 +87,8 @@ def no_group(name: bytes, key: bytes) -> CommandError:
 
 
 def exec_aborted_by(error: CommandError) -> CommandError:
-    """An EXEC that may not run (server.c, rejectCommand). That its keys are not where it could is said in the same
-    words as of any command (cluster.c, clusterRedirectClient)."""
+    """The error for an EXEC that may not run (server.c, rejectCommand). An error about the slots of its keys stays as
+    it is, as for any other command (cluster.c, clusterRedirectClient)."""
     if error.text.startswith(_OF_SLOTS):
         return error
     return CommandError("EXECABORT Transaction discarded because of: " + error.text.removeprefix("ERR "))

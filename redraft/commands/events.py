@@ -2,15 +2,15 @@
 
 Theory. A handler knows nothing of events. Its declaration says what they are (`events=`), in words:
 
-    "l lpush"               each key that was changed has an event `lpush`, of class l; and `del`, if it is gone by that
-    "s sinterstore|del"     one that is gone has the `del` alone
+    "l lpush"               each key that was changed has an event `lpush`, of class l; and `del`, if that removed it
+    "s sinterstore|del"     a key that the command removed has only `del`
     "$ set, g expire"       two events
 
 or, where that depends on the call, by a function that looks at it and tells them (`Call.tell`). Classes are the letters
 of `notify-keyspace-events`. That a key is new (class n) or was found to be over its time (x) follows from what was
 changed, and comes first.
 
-What is changed is what the keyspace says of it: the same that WATCH goes by. So a command that changes nothing has no
+The keyspace says which keys were changed, by the same rule that WATCH goes by. So a command that changes nothing has no
 events, and a replica that executes it has the same as the leader.
 """
 
@@ -71,15 +71,15 @@ class Call:
         self.changed: dict[tuple[int, bytes], None] = {}
         """Database and key of what was changed, in order."""
         self.touched: dict[tuple[int, bytes], None] = {}
-        """What was written, though it may be as before to those who watch it."""
+        """Database and key of all that was written, also where WATCH does not count that as a change."""
         self.was_there: set[tuple[int, bytes]] = set()
-        """Which of those were there before, or have been told to be new."""
+        """The touched keys that existed before the command, or whose event `new` was emitted already."""
         self.events: list[Event] = []
         self.later: list[tuple[str, bytes]] = []
-        """What is to be told of keys behind that."""
+        """Events that are emitted after the declared ones: each a text as a declaration has it, and a key."""
 
     def is_there(self, key: bytes, database: int | None = None) -> bool:
-        """Whether there is a key now."""
+        """Whether the key exists now."""
         return self._keyspace.database(self.database if database is None else database).peek(key) is not None
 
     def tell(self, text: str, key: bytes, database: int | None = None) -> None:
@@ -119,7 +119,7 @@ def tell(rule: EventRule, call: Call) -> None:
 
 
 def of_touched(text: str) -> EventRule:
-    """A rule for what changes nothing for those who watch a key, and is an event all the same."""
+    """A rule that gives events to every key that was written, also where WATCH sees no change (XGROUP CREATE)."""
 
     def rule(call: Call) -> None:
         for database, key in call.touched:

@@ -60,7 +60,7 @@ def expire_options(argv: list[bytes], start: int, allowed: set[bytes]) -> Expire
     value counts. Options that exclude each other are a syntax error. Raises CommandError.
     """
     if len(argv) == start + 2 and (word := argv[start].lower()) in _UNITS:
-        return ExpireOptions(_NO_WORDS, (word, argv[start + 1]))  # what caches say
+        return ExpireOptions(_NO_WORDS, (word, argv[start + 1]))  # the commonest form: one time and nothing else
     words: set[bytes] = set()
     time: tuple[bytes, bytes] | None = None
     position = start

@@ -27,7 +27,7 @@ _geo = partial(command, group="geo", acl="geo")
 _read = partial(_geo, keys=(1, 1, 1), access="RO access")
 
 FEW_MEMBERS = 32
-"""So many members are looked at one by one."""
+"""A cell with no more members than this is not divided: its members are looked at one by one."""
 
 
 def _span(held: SortedSet, cell: geohash.Cell) -> range:
@@ -120,8 +120,9 @@ class _Search:
         return found[: self.count] if self.count else found
 
     def _nearest(self, held: SortedSet, area: Area) -> list[_Found]:
-        """The `count` nearest, those equally near in the order in which the whole area would be searched. Cells are
-        taken by how near a position in them could be, until none can be nearer than what is found."""
+        """The `count` nearest, those equally near in the order in which the whole area would be searched. The search
+        takes the cells in the order of their least possible distance, and ends when no cell can hold a nearer
+        member."""
         cells = [(area.least_m(cell), place, cell) for place, cell in enumerate(area.cells())]
         heapify(cells)
         found: list[tuple[float, int, _Found]] = []

@@ -1,5 +1,5 @@
-"""The log's own words: commands that nodes put there by themselves. To clients they do not exist, on whatever road they
-come (`CommandTable.lookup`), since they would end others' waits or make room for a million databases.
+"""Internal commands, which only nodes put into the log. To clients they do not exist, however they send them
+(`CommandTable.lookup`), since they would end others' waits or make room for a million databases.
 
 A blocking command stands in the log behind a REDRAFT WAITER that names it, so that REDRAFT UNBLOCK can end its wait.
 """
@@ -20,8 +20,8 @@ from redraft.values.thresholds import FIRST_FIELDS, Thresholds
 MAX_DATABASES = 1 << 20
 
 ALL_WAITS = 0
-"""Stands among the waits that have ended for: all that began before the term that is its reply. Those that were known
-have themselves as their replies: nothing was taken, and they may begin again."""
+"""A token in `Context.served` that stands for all waits that began before a term; that term is in the reply's place.
+Each wait that the keyspace knew is listed too, with its `Waiter` as the reply: it took nothing, and may begin again."""
 _ENDINGS = {
     b"TIMEOUT": NIL_ARRAY,
     b"ERROR": CommandError(errors.UNBLOCKED),
@@ -56,7 +56,7 @@ USAGES = {
     "TRANSFER": "<node-id>",
     "VIEW": "",
 }
-"""What people say to a cluster; the other words nodes say to each other, and write into the log."""
+"""The arguments of the sub-commands that HELP lists. The others are for nodes, which send them or log them."""
 container(
     "REDRAFT", -2, "movablekeys", group="server", since="7.0.0", acl="admin dangerous",
     summary="What only redraft has", usages=USAGES,

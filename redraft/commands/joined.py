@@ -14,7 +14,7 @@ MOST_BYTES = 1 << 20
 
 
 class Joined:
-    """One command's declaration.
+    """How the calls of one command are joined.
 
     >>> sets = Joined(b"SET", b"MSET", 3)
     >>> sets.begin(2)
@@ -40,7 +40,7 @@ class Joined:
             return None
         if len(argvs) == 1:
             return packed.removeprefix(head)
-        # Each call begins with the head, which cannot overlap itself: as many as there are calls are those.
+        # Each call begins with the head, which cannot overlap itself. If it occurs more often, an argument holds it.
         if set(map(len, argvs)) != {self._argc} or packed.count(head) != len(argvs):
             return None
         return packed.replace(head, b"")

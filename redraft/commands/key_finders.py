@@ -40,9 +40,9 @@ class KeywordFinder:
     """In upper case."""
     start: int
     others: tuple[bytes, ...] = ()
-    """Further options that have a word, which may be like a keyword; in lower case."""
+    """Other options that take one argument, which may look like a keyword; in lower case."""
     anywhere: bool = False
-    """Whether COMMAND can only say that there are other keys."""
+    """Whether COMMAND INFO shows the positions of the further keys as `unknown`."""
 
     def __call__(self, argv: list[bytes]) -> list[int]:
         words_of = dict.fromkeys([*map(bytes.lower, self.keywords), *self.others], 1)
@@ -55,7 +55,7 @@ class StreamsFinder:
     """A key finder: STREAMS, and behind it keys and as many ids."""
 
     start: int
-    """From where on COMMAND says that it is to be looked for."""
+    """The position from which COMMAND INFO tells clients to look for STREAMS."""
 
     def __call__(self, argv: list[bytes]) -> list[int]:
         for option, at in options(argv, 1, OF_READING):

@@ -15,7 +15,7 @@ _VARIABLE = "variable_flags"
 
 
 def uses(declared: Command, words: list[bytes]) -> list[list[str]]:
-    """How a whole command line uses its keys: its first, and (as the last says) all others. SET and BITFIELD read,
+    """The flags of each key of a call, in order; the last flags hold for all further keys. SET and BITFIELD read,
     write or both (`variable_flags`)."""
     found = [[flag for flag in access.flags if flag != "incomplete"] for access in declared.accesses()]
     if _VARIABLE not in found[0]:
@@ -33,7 +33,7 @@ def uses(declared: Command, words: list[bytes]) -> list[list[str]]:
 
 
 def maybe_finder(command: Command) -> Finder | None:
-    """What finds the keys of a call that are looked for as reads do it; None where there are none."""
+    """A function that finds the keys which a call looks up as a read does; None if the command has no such keys."""
     accesses = command.accesses()
     if not accesses:
         return None

@@ -23,7 +23,8 @@ from redraft.values import codec
 from redraft.values.value import AnyValue
 
 RANDOM_KEY_TRIES = 100
-"""Keys that RANDOMKEY draws before it takes the first one that is not due: nearly all are, until they are reaped."""
+"""Keys that RANDOMKEY draws before it walks to the first one that is not due. That happens when nearly all keys are due
+and not yet removed."""
 SCAN_DEFAULT_COUNT = 10
 SCAN_AT_ONCE = 1000
 """Keys that a call of SCAN may look at whatever its COUNT is, which takes half a millisecond: all that begin as the
@@ -309,7 +310,7 @@ def scan(context: Context, argv: list[bytes]) -> Any:
             wanted_type = argv[position + 1].lower()
         else:
             raise CommandError(errors.SYNTAX)
-    place = cursor if cursor < PLACES else 0  # no cursor of this server: whoever uses it begins anew
+    place = cursor if cursor < PLACES else 0  # a cursor that redraft never gave begins a new scan
     matches = glob.matcher(pattern)
     prefix = glob.prefix(pattern)
     if prefix and (near := context.db.order.maybe_range(prefix, _end_of(prefix), max(count, SCAN_AT_ONCE))) is not None:
@@ -326,7 +327,7 @@ def scan(context: Context, argv: list[bytes]) -> Any:
 
 
 def _end_of(prefix: bytes) -> bytes | None:
-    """What follows all byte strings that begin so; None if nothing does."""
+    """The least byte string above all that begin with `prefix`; None if there is none."""
     stem = prefix.rstrip(b"\xff")
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else None
 

@@ -162,7 +162,7 @@ def is_left(word: bytes) -> bool:
 
 
 def several_options(argv: list[bytes], position: int) -> tuple[list[bytes], int, bool]:
-    """What follows LMPOP from `argv[position]` on: keys with their count before them, the count, whether LEFT."""
+    """Parse LMPOP's arguments from `numkeys` at `argv[position]` on. Returns the keys, COUNT, and whether LEFT."""
     numkeys = parse.integer_in(argv[position], 1, INT64_MAX, _NUMKEYS_NOT_POSITIVE)
     end = position + 1 + numkeys
     if end >= len(argv):

@@ -1,4 +1,4 @@
-"""What the commands of sets and hashes share: scanning them, and drawing from them at random."""
+"""What the commands of sets, hashes and sorted sets share: scanning them, and drawing from them at random."""
 
 from __future__ import annotations
 
@@ -13,7 +13,8 @@ from redraft.values.members import Members
 
 SCAN_DEFAULT_COUNT = 10
 MAX_DRAWS = 1 << 20
-"""Members that one reply may repeat. Redis has no limit, and `SRANDMEMBER key -9223372036854775807` ends it."""
+"""The most members that a negative count may ask for. Redis has no limit, and runs out of memory at `SRANDMEMBER key
+-9223372036854775807`."""
 
 _COUNT_OUT_OF_RANGE = f"ERR value is out of range, value must between {-INT64_MAX} and {INT64_MAX}"
 
@@ -21,7 +22,7 @@ Matcher = Callable[[bytes], object]
 
 
 def scan_options(argv: list[bytes]) -> tuple[Matcher | None, int]:
-    """MATCH (None: everything does) and COUNT of HSCAN, SSCAN, ZSCAN: they stand after the key and the cursor."""
+    """MATCH (None: everything matches) and COUNT of HSCAN, SSCAN, ZSCAN: they stand after the key and the cursor."""
     pattern, count = b"*", SCAN_DEFAULT_COUNT
     for position in range(3, len(argv), 2):
         word = argv[position].lower()

@@ -1,7 +1,7 @@
 """Walking over the options of a call, so that the words which belong to one are not taken for others.
 
 Example. In `SORT k STORE store ALPHA` a key has the name of an option, and in `XREADGROUP GROUP block c STREAMS s >` a
-group has.
+group has one.
 """
 
 from __future__ import annotations

@@ -22,8 +22,8 @@ from redraft.resp.reply import SetReply
 from redraft.values.set import Set
 
 REBUILD_FACTOR = 5
-"""SPOP makes a new set of the members that stay if they are so many times fewer than those that go. (In Redis only;
-here it just shows in OBJECT ENCODING.)"""
+"""Redis's SPOP builds a new set of the members that stay if they are this many times fewer than those that go. Here the
+set only takes the encoding that such a new set would have."""
 
 _NUMKEYS_NOT_POSITIVE = "ERR numkeys should be greater than 0"
 _TOO_MANY_KEYS = "ERR Number of keys can't be greater than number of args"
@@ -260,7 +260,7 @@ def _difference(sets: list[Set | None]) -> list[bytes]:
 def _takes_away(sets: list[Set | None]) -> bool:
     """Whether a difference is had more cheaply by taking the other sets' members away, one by one, than by looking
     each member of the first set up in all others. (Redis chooses so too, and it shows in OBJECT ENCODING: a set from
-    which members were taken away stays what it was.)"""
+    which members were taken away keeps its encoding.)"""
     first = sets[0]
     present = [held for held in sets if held is not None]
     return first is not None and len(first) * len(present) // 2 > sum(map(len, present))

@@ -1,13 +1,14 @@
-"""The words by which slots move from one shard to another (`keyspace.ownership`): nodes put them into the logs of both.
+"""The internal commands by which slots move from one shard to another (`keyspace.ownership`): nodes put them into the
+logs of both.
 
 At the source: SEAL, then GIVE, or UNSEAL. At the destination: RECEIVE begins an attempt, BRING has some of the keys,
 OWN the last ones, and makes the shard the owner; or DECLINE. CLEAR deletes at either what is left of a move that is
-over. SETTLE is said after a recovery alone.
+over. SETTLE is logged only after a recovery.
 
 A key is brought as its record, as the image has it (`values.codec`); an empty one says that the key is gone. A large
-value comes in portions: behind the first one the number of the database has a `+`, and what comes is added. Two
-shards' states have times of their own: RECEIVE and BRING are answered this one's, so that the source can say how much
-later deadlines are here.
+value comes in portions: behind the first one the number of the database has a `+`, and what comes is added. Each shard
+has a clock of its own. RECEIVE and BRING answer the destination's time, so that the source can say by how much
+deadlines are to be shifted.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ MORE_OF_IT = b"+"
 RECEIPTS = b"-"
 """Stands for the number of a database where receipts are brought."""
 MORE = Status(b"MORE")
-"""There are keys left: to be said again."""
+"""The reply where keys are left to delete: the command must be logged again."""
 OWNED = Status(b"OWNED")
 DECLINED = Status(b"DECLINED")
 
@@ -45,7 +46,7 @@ _word = partial(command, flags="write admin", group="server", since="7.0.0", int
 
 
 def pack_slots(ranges: SlotRanges) -> bytes:
-    """Slots as the words have them.
+    """Slots as an argument of these commands.
 
     >>> pack_slots(((0, 5), (7, 7)))
     b'0-5,7-7'
@@ -82,7 +83,7 @@ def seal(context: Context, argv: list[bytes]) -> Reply:
 
 
 def _send_on(context: Context, gone: frozenset[int]) -> None:
-    """Have the waits end whose keys are in slots that are gone."""
+    """End the waits for keys in slots that this shard no longer owns."""
     keyspace = context.keyspace
     for waiter in keyspace.waiters.replicated():
         if any(key_slot(key) in gone for key in waiter.keys):
@@ -176,12 +177,12 @@ def _database(context: Context, word: bytes) -> Database:
     if (number := parse.positive(word)) >= len(keyspace.generations):
         limit = keyspace.limit
         keyspace.set_limit(number + 1)
-        keyspace.limit = limit  # commands may name as many as its leader says, which it may not have heard yet
+        keyspace.limit = limit  # only REDRAFT DATABASES changes how many databases clients may name
     return keyspace.database(number)
 
 
 def _note_new(context: Context, database: Database, keys: list[bytes]) -> None:
-    """Keys are new here, and may be evicted as any others."""
+    """Note a use of keys that have just arrived, so that eviction treats them as any others."""
     if context.uses is not None:
         context.uses.of(database).note(keys, context.uses.now_ms)
 

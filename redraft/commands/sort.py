@@ -76,7 +76,7 @@ def _strays(argv: list[bytes]) -> bool:
     try:
         asked = _options(argv, may_store=True)
     except CommandError:
-        return False  # it is refused where its key is
+        return False  # the shard of its key refuses it
     patterns = [pattern for pattern in (asked.by, *asked.patterns) if pattern is not None and b"*" in pattern]
     return any(maybe_pattern_slot(pattern) != key_slot(argv[1]) for pattern in patterns)
 

@@ -67,7 +67,7 @@ def several(found: tuple[bytes, Popped] | None) -> Any:
 
 
 def several_options(argv: list[bytes], position: int) -> tuple[list[bytes], int, bool]:
-    """What follows ZMPOP from `argv[position]` on: keys with their count before them, the count, whether MAX."""
+    """Parse ZMPOP's arguments from `numkeys` at `argv[position]` on. Returns the keys, COUNT, and whether MAX."""
     numkeys = parse.integer_in(argv[position], 1, INT64_MAX, _NUMKEYS_NOT_POSITIVE)
     end = position + 1 + numkeys
     if end >= len(argv) or (where := argv[end].lower()) not in (b"min", b"max"):

@@ -17,8 +17,8 @@ NEW = MAX_ID + 1
 """XREADGROUP's `>`: entries that were never delivered."""
 TRIMMED_NODES = 100
 LEAST_TRIM_LIMIT, MOST_TRIM_LIMIT = 10_000, 1_000_000
-"""A trim with `~` and no LIMIT deletes as many entries as so many nodes hold; the least where a node may hold any
-number."""
+"""A trim with `~` and no LIMIT deletes at most as many entries as `TRIMMED_NODES` nodes hold, and never more than
+`MOST_TRIM_LIMIT`. Where nodes have no limit of entries, it deletes at most `LEAST_TRIM_LIMIT`."""
 BLOCKED_COUNT = 1000
 """Entries at most for a reader that had to wait and gave no count."""
 
@@ -97,7 +97,7 @@ class NewId(NamedTuple):
     """None: the next one that is free."""
 
     def after(self, last_id: int, now_ms: int) -> int:
-        """The id behind `last_id`; not above it when there is none."""
+        """The id of the new entry. If no id above `last_id` fits the request, the result is not above `last_id`."""
         if self.milliseconds is None:
             return now_ms << 64 if now_ms > last_id >> 64 else last_id + 1
         if self.sequence is not None:
@@ -235,7 +235,7 @@ def reading(context: Context, argv: list[bytes], *, in_group: bool) -> Reading:
         raise CommandError("ERR Missing GROUP option for XREADGROUP")
     half = (len(argv) - first) // 2
     keys, ids = argv[first : first + half], argv[first + half :]
-    if context.serving is not None:  # whatever became of the others, and of the same stream's other ids
+    if context.serving is not None:  # a retry reads only the served key, with its first id
         served = keys.index(context.serving)
         keys, ids = keys[served : served + 1], ids[served : served + 1]
     after = [_read_after(context, key, word, group) for key, word in zip(keys, ids, strict=True)]

@@ -41,8 +41,8 @@ _xgroup = partial(_stream, keys=(2, 2, 1), since="5.0.0")
 
 
 def changed_group(context: Context, key: bytes, name: bytes, *, changes: int = 1) -> tuple[Stream, Group]:
-    """A stream that is there, and its group, to be changed. To those who watch the key that is no change, as in Redis;
-    it counts as so many `changes`."""
+    """A stream that exists, and its group, for the caller to change. As in Redis, WATCH does not see that change;
+    `changes` is added to the database's count of changes."""
     stream = context.mutable(key, Stream, told=False)
     assert stream is not None
     context.db.changes += changes
@@ -50,7 +50,7 @@ def changed_group(context: Context, key: bytes, name: bytes, *, changes: int = 1
 
 
 def see_consumer(context: Context, key: bytes, group: Group, consumer: bytes) -> None:
-    """Note that a consumer was heard of, who may be new."""
+    """Note the time at which a consumer was seen, and emit the event if it is new."""
     if group.see(consumer, context.now_ms) and context.call is not None:
         context.call.tell("t xgroup-createconsumer", key)
 

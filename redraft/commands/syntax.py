@@ -8,9 +8,9 @@ left out, `a|b` is one of several, `{…}` belongs together, and so does what st
 three dots: behind an argument it is repeated, behind `[…]` with its token. An argument's type follows from its name
 (`count` is an integer), or is told: `start:string`.
 
-What people do not see is added to it: `name=` names a group (otherwise `longitude_latitude_member`), `^6.2.0` tells
-since when there is an argument, `!2.8.12` since when it is deprecated, `key@1` to which key specification a key belongs
-(otherwise each has the next).
+The line may also have marks that HELP does not show: `name=` names a group (otherwise `longitude_latitude_member`),
+`^6.2.0` tells since when there is an argument, `!2.8.12` since when it is deprecated, `key@1` to which key
+specification a key belongs (otherwise each has the next).
 
 Left out: what redis-cli makes of the tree for people; and checking calls, which the handlers do.
 """
@@ -112,7 +112,7 @@ class _Reader:
         self._words = _WORD.findall(text)
         self._at = 0
         self._keys = 0
-        """Key specifications that arguments belong to by now."""
+        """How many key specifications the arguments read so far belong to."""
 
     @property
     def is_at_end(self) -> bool:

@@ -15,7 +15,7 @@ from redraft.levels import FIRST, NEWEST
 from redraft.resp.reply import Status
 
 MOST_REMEMBERED = 8
-"""Calls with more arguments are looked up each time: there may be any number of those."""
+"""A call with more arguments than this is not cached, since clients could make the cache grow without bound."""
 
 
 class OwnName(bytes):
@@ -61,7 +61,7 @@ class CommandTable:
         self._allow(command)
 
     def allow(self, level: int) -> None:
-        """Let the commands be called that came with a feature level up to this one."""
+        """Allow clients to call the commands of all feature levels up to this one."""
         if level != self.level:
             self.level = level
             self.by_name.clear()
@@ -70,7 +70,7 @@ class CommandTable:
                 self._allow(command)
 
     def rename(self, names: Iterable[tuple[str, str]]) -> None:
-        """Have clients call commands by other names, all lower case; by an empty one not at all. Raises UserError."""
+        """Give commands other names, all in lower case; an empty name disables the command. Raises UserError."""
         for name, other in names:
             declared = self._commands.get(name)
             if declared is None or name in self._hidden:
@@ -85,7 +85,7 @@ class CommandTable:
                 self.names.add(other.encode())
 
     def _undo_renaming(self, argv: list[bytes]) -> None:
-        """Call by its own name what a client calls by another. Raises CommandError where it may not call it."""
+        """Put a renamed command's own name into `argv[0]`. Raises CommandError if the client used a hidden name."""
         if type(argv[0]) is OwnName:
             return
         typed = argv[0].lower()
@@ -125,12 +125,12 @@ class CommandTable:
         return command
 
     def lookup_forwarded(self, argv: list[bytes]) -> Command:
-        """As `lookup`, whatever the command's level: where another node lets it pass, all nodes know it, though this
-        one may not have heard of that yet."""
+        """As `lookup`, whatever the command's level: if another node has allowed the command, all nodes know it, though
+        this one may not have heard of the new level yet."""
         return self._look_up(argv, internal=False)
 
     def lookup_logged(self, argv: list[bytes]) -> Command:
-        """As `lookup_forwarded`, the log's own words among them. It also counts a call with the wrong number of
+        """As `lookup_forwarded`, and it finds internal commands too. It also counts a call with the wrong number of
         arguments; a client's is counted when it is answered, since it may be looked up more than once."""
         return self._look_up(argv, internal=True)
 
@@ -164,8 +164,8 @@ class CommandTable:
         return errors.wrong_arity_text(command.name)
 
     def lookup_run(self, commands: list[list[bytes]]) -> Command | None:
-        """The command that all of them call, in the same letters and with as many arguments as it takes; else None, and
-        so for a container of sub-commands. The most frequent case, a pipeline or a single command, looked at once."""
+        """The command that all these calls name, if they spell it alike and have a valid number of arguments.
+        Otherwise, and for a container of sub-commands, None. This is the fast path for a pipeline or a single call."""
         first = commands[0]
         command = self._calls.get((first[0], len(first))) or self._find_call((first[0], len(first)))
         if len(commands) == 1 or command is None:

@@ -21,7 +21,7 @@ from redraft.rdb.writer import length, string
 NODE_BYTES = 8192
 """A list's listpack is closed before it is longer: Redis's own default (list-max-listpack-size -2)."""
 PLAIN_BYTES = 1 << 30
-"""An element of this size is no listpack's."""
+"""An element of this size or more gets a plain node, outside of any listpack."""
 
 SLICE_MEMBERS = 1000
 """So many members are joined at once: no other thread runs meanwhile, nor while their pieces are freed."""

@@ -1,7 +1,7 @@
 """Where a value ends that begins somewhere in a file, without reading it.
 
-All functions take bytes and a place in them, and answer the place behind. What reaches beyond the bytes either raises
-IndexError or is answered a place beyond them.
+All functions take bytes and a place in them, and answer the place behind. For a value that reaches beyond the bytes
+they either raise IndexError or return a place beyond the end.
 """
 
 from __future__ import annotations

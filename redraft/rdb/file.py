@@ -101,18 +101,18 @@ class FileReader(Reader):
     __slots__ = ("_before", "_crc", "_extents", "_has_parts_taken", "_read", "has_checksum", "now_ms", "version")
 
     def __init__(self, read: Callable[[int], bytes], now_ms: int) -> None:
-        """`now_ms` is the time for what a file's hashes may have beyond ours. Raises FileError."""
+        """`now_ms` decides which fields of hashes have expired (see `rdb.newer`). Raises FileError."""
         super().__init__(b"")
         self._read = read
         self._before = 0
-        """The bytes that came before those that are at hand."""
+        """How many bytes of the file came before the buffer."""
         self._crc = 0
         """The CRC-64 of the bytes that were read and dropped from the buffer."""
         self.now_ms = now_ms
         self._has_parts_taken = False
         """Whether somebody has begun to read the present large value."""
         self.has_checksum = False
-        """Once the end was read."""
+        """Whether the file has a checksum; known once its end was read."""
         with_version = self._whole(lambda: self.take(HEADER_BYTES))
         magic = next(filter(with_version.startswith, VERSIONS), b"")
         if not magic or not with_version[len(magic) :].isdigit():
@@ -149,7 +149,7 @@ class FileReader(Reader):
         return super().string()
 
     def _fetch(self, count: int) -> bool:
-        """Have more at hand, and let go of what was read; whether there was more."""
+        """Read more into the buffer, and drop what was consumed. Returns whether the file had more."""
         more = self._read(max(count, CHUNK_BYTES))
         gone, self._data = self._data[: self._at], self._data[self._at :] + more
         self._crc = crc64(gone, self._crc)
@@ -198,8 +198,8 @@ class FileReader(Reader):
             raise FileError(began, str(error)) from error
 
     def _small_keys(self) -> Iterator[Key]:
-        """The keys that come next, as long as they are whole at hand: nearly all of a file. What is left to `_key`
-        takes four times as long."""
+        """The keys that come next, as long as they are wholly in the buffer: nearly all of a file. What is left to
+        `_key` takes four times as long."""
         data, at, extents = self._data, self._at, self._extents
         size = len(data)
         try:
@@ -250,7 +250,7 @@ class FileReader(Reader):
         return Key(name, deadline_ms, _KINDS[kind] + value)
 
     def _pass_over(self, kind: int, parts: Iterator[Content]) -> None:
-        """Go to the end of a large value, of which nobody may have taken anything."""
+        """Go to the end of a large value, whether or not the caller has taken some of its parts."""
         member = MEMBERS.get(kind)
         if self._has_parts_taken or member is None:
             for _ in parts:
@@ -279,7 +279,7 @@ class FileReader(Reader):
             raise FileError(began, str(error)) from error
 
     def _end_of_value(self, kind: int) -> int | None:
-        """Where the value ends that begins here, which is at hand then; None if it is large."""
+        """Read the value that begins here into the buffer, and return where it ends; None if it is large."""
         ends = EXTENTS[kind]
         while True:
             data, at = self._data, self._at
@@ -295,7 +295,7 @@ class FileReader(Reader):
                 raise PayloadError(EARLY)
 
     def _check_end(self) -> None:
-        """Look at what stands behind the last record."""
+        """Verify the checksum behind the last record."""
         if self.version < CHECKSUM_SINCE:
             return
         crc = crc64(self._data[: self._at], self._crc)
@@ -306,7 +306,7 @@ class FileReader(Reader):
 
 
 _EXTENTS_OF_REDIS = {kind: extent for kind, extent in EXTENTS.items() if kind != types.HASH_OF_VALKEY}
-"""There the same number was something else, in release candidates of 7.4."""
+"""In files of Redis, the type number of Valkey's hash meant something else (in release candidates of 7.4)."""
 _KINDS = [bytes((kind,)) for kind in range(256)]
 
 

@@ -51,6 +51,6 @@ class FileWriter:
         self._write(records)
 
     def end(self) -> None:
-        """All has been added."""
+        """Write the end mark and the checksum."""
         self.add(bytes((END,)))
         self._write(self._crc.to_bytes(8, "little"))

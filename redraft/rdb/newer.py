@@ -1,7 +1,7 @@
-"""Values as Redis 7.2 to 8.8 write them into files. RESTORE takes none of them, as that of Redis 7.0.
+"""Values as Redis 7.2 to 8.8 write them into files. RESTORE takes none of them, nor does it in Redis 7.0.
 
-Fields of a hash may have a time to live of their own there. Nothing here has: a field whose time is over is left out,
-and the others stay for good.
+Fields of a hash may have a time to live of their own there. In redraft they have none: a field whose time is over is
+left out, and the others stay for good.
 
 ```
 hash with times      8 bytes: the first time; a count; for each field: 0 or its time less the first and plus 1, the
@@ -60,7 +60,7 @@ def _hash_of_valkey(reader: Reader, now_ms: int) -> Content:
 
 
 def field_of_valkey(reader: Reader) -> tuple[int, bytes, bytes]:
-    """A field: its time, or what is no time, its name and its value."""
+    """A field: its time (-1 if it has none), its name and its value."""
     field, value = reader.string(), reader.string()
     return int.from_bytes(reader.take(TIME_BYTES), "little", signed=True), field, value
 

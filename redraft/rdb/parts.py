@@ -3,7 +3,7 @@
 Each part is contents of the value's type with some of its members, in their order. A stream ends with a part that has
 no entries, but its counters and groups.
 
-What holds for all members together (that none is there twice) is looked at in each part only.
+That no member occurs twice is checked only within each part.
 """
 
 from __future__ import annotations
@@ -29,10 +29,10 @@ from redraft.rdb.errors import PayloadError
 from redraft.rdb.reader import Reader
 
 PART_BYTES = 64 * 1024
-"""A part is closed when it has so much, or more by one member."""
+"""A part ends with the member that brings it to this size."""
 PART_MEMBERS = 1000
 _MEMBER_BYTES = PART_BYTES // PART_MEMBERS
-"""What a member counts at least."""
+"""The least size that a member is counted with, so that a part has about `PART_MEMBERS` at most."""
 
 _DOUBLE = struct.Struct("<d")
 T = TypeVar("T")

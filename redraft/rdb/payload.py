@@ -7,7 +7,7 @@ the value   as the type has it
 8 bytes     CRC-64 of all before, little endian
 ```
 
-As in Redis, bytes that follow a whole value are let pass if they are under the seal.
+As in Redis, bytes between the end of the value and the seal are ignored.
 """
 
 from __future__ import annotations

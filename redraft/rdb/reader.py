@@ -18,7 +18,7 @@ from redraft.rdb.errors import PayloadError
 
 PACKED = 3
 SHORT_BYTES = 1 << 6
-"""Below this a length is the byte that it is written in."""
+"""A length below this is written as one byte."""
 
 
 class Reader:
@@ -80,8 +80,8 @@ class Reader:
         return self.rows(count, 0)[0]
 
     def rows(self, count: int, behind: int) -> tuple[list[bytes], list[bytes]]:
-        """So many strings, each with so many bytes behind it: the strings, and what stands behind them. Short ones, as
-        nearly all are, take a fifth of the time that `string` does."""
+        """Read `count` strings, each followed by `behind` bytes. Returns the strings, and the bytes behind each. Short
+        ones, as nearly all are, take a fifth of the time that `string` does."""
         data, at = self._data, self._at
         strings: list[bytes] = []
         others: list[bytes] = []

@@ -26,10 +26,10 @@ from redraft.rdb.reader import Reader
 from redraft.rdb.writer import length, string
 
 COUNTED, ACTIVE, WITH_PRODUCERS, REFUSED = 2, 3, 4, 5
-"""The forms that have brought something: since Redis 7.0 counts, since 7.2 a second time for each consumer, since 8.6
-what producers have sent, since 8.8 the entries that consumers have given back."""
+"""The versions of the format, named by what each added: since Redis 7.0 counts of entries, since 7.2 a second time for
+each consumer, since 8.6 what producers have sent, since 8.8 the entries that consumers have given back."""
 NOBODY = b"nobody"
-"""The consumer that entries have here which were given back."""
+"""The consumer to which redraft assigns the pending entries that their consumer has given back."""
 ID_BYTES = 16
 TIME_BYTES = 8
 
@@ -152,7 +152,7 @@ def _read_group(reader: Reader, name: bytes, last_id: int, entries_read: int | N
 
 
 def _pass_over_producers(reader: Reader) -> None:
-    """What producers have sent lately, by which the server knows what they send twice."""
+    """Skip the record of what producers have sent lately, by which Redis recognizes duplicates."""
     reader.length(), reader.length()
     for _ in range(reader.length()):
         reader.string()

@@ -9,8 +9,8 @@ for each entry  flags: 1 deleted, 2 it has the node's fields
                 count of all these, for whoever walks backwards
 ```
 
-Of a deleted entry redraft keeps the place only. It is written as one without fields: the last of the node if it was,
-otherwise before all others.
+Of a deleted entry redraft keeps the place only. It is written as an entry without fields: at the end if it was the
+node's last entry, otherwise before all others.
 """
 
 from __future__ import annotations

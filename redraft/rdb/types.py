@@ -31,7 +31,7 @@ STREAM_LISTPACKS_4 = 26
 STREAM_LISTPACKS_5 = 27
 
 MODULES = (6, 7)
-"""Values of modules, which nobody reads who has not the module."""
+"""Values of modules, which cannot be read without the module."""
 FIRST_NAMED_SCORE = 253
 """From here on the length of a score stands for a score: not a number, infinity, its negative."""
 

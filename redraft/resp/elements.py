@@ -8,7 +8,7 @@ from __future__ import annotations
 _LINES = frozenset(b"+-:#,(_")
 _STRINGS = frozenset(b"$=!")
 _AGGREGATES = {ord("*"): 1, ord("~"): 1, ord(">"): 1, ord("%"): 2}
-"""How many elements stand behind each that their headers count."""
+"""For each kind of aggregate, how many elements follow for each one that its header counts."""
 
 
 def is_array(data: bytes) -> bool:
@@ -40,7 +40,7 @@ def replies(data: bytes, at: int = 0) -> list[bytes]:
 def so_many(data: bytes, count: int) -> list[bytes]:
     """Split `data` into exactly `count` replies. Raises ValueError if it has more or fewer."""
     lines = data.split(b"\r\n")
-    if len(lines) == count + 1 and not lines[-1]:  # no reply is less than a line, so each is one
+    if len(lines) == count + 1 and not lines[-1]:  # every reply has at least one line, so here each has just one
         return [line + b"\r\n" for line in lines[:-1]]
     found = replies(data)
     if len(found) != count:

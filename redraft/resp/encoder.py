@@ -38,8 +38,8 @@ _SMALL_INTS = [b":%d\r\n" % n for n in range(1024)]
 _BULK_HEADERS = [b"$%d\r\n" % n for n in range(1024)]
 
 MANY_STRINGS = 16
-"""From here on it is worth looking whether all are strings, which hiredis makes an array of (a request is one too), or
-even all of one length, as ids and numbers often are: joining them takes half the time of that."""
+"""For an array of this many elements or more it pays to check whether all are strings: hiredis packs those as it packs
+a request. If all have one length, as ids and numbers often do, joining them takes half of that time again."""
 
 
 def encode(value: Any, protocol: int) -> bytes:
@@ -129,7 +129,7 @@ def _sequence(out: list[bytes], sign: bytes, values: Any, protocol: int) -> None
             sizes = set(map(len, values))
             if len(sizes) == 1 and (size := sizes.pop()) < 1024:
                 header = headers[size]
-                # What has a length and is no string, an array, is refused here, at the first of them.
+                # `join` raises TypeError at the first element that is no string, such as a nested array.
                 out += (b"%b%d\r\n%b" % (sign, count, header), (b"\r\n" + header).join(values), b"\r\n")
                 return
             if sign == b"*" and list(map(type, values)).count(bytes) == count:

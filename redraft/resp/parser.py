@@ -67,7 +67,7 @@ def _announces_too_much(data: bytes) -> bool:
 
 def _is_harmless(data: bytes) -> bool:
     """Whether a chunk means the same before AUTH as after it, and has hiredis reserve room for nine elements at most:
-    nothing in it can exceed the limits of a client that is not in, or let it in."""
+    nothing in it can exceed the limits of a client that has not authenticated, or authenticate it."""
     if len(data) > UNAUTHENTICATED_BULK_MAX or _LONG_HEADER.search(data):
         return False
     upper = data.upper()
@@ -122,12 +122,12 @@ class RequestParser:
         self.error: ProtocolError | None = None
         """Set once the client broke the protocol; nothing is accepted after it."""
         self._clear = limits.authenticated
-        """Whether nothing is pending, the client is in and has made no mistake."""
+        """Whether nothing is pending, the client is authenticated and has made no mistake."""
         self.waiting = False
-        """Whether the last command may let the client in, and the limits for what stands behind it depend on that: set
-        `authenticated`, then `feed(b"")` goes on."""
+        """Whether parsing has stopped behind AUTH or HELLO, since the limits for what follows depend on its outcome.
+        The caller sets `authenticated`, and goes on with `feed(b"")`."""
         self.packed: bytes | None = None
-        """What `feed` returned last, packed, if it stood so in the chunk: whole commands in canonical RESP."""
+        """The commands that `feed` returned last, in canonical RESP, if those bytes were at hand; otherwise None."""
 
     @property
     def pending_bytes(self) -> int:
@@ -249,7 +249,7 @@ class RequestParser:
 
     def _read_whole(self, data: bytes) -> list[list[bytes]] | None:
         """All commands of a chunk that ends with one, read as an array of them: a third less time than one by one. None
-        where they are not as many as it seems."""
+        if the count of headers in the chunk turns out not to be the count of commands."""
         reader = self._reader
         try:
             reader.feed(b"*%d\r\n" % (data.count(b"\r\n*") + 1))

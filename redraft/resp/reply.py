@@ -106,7 +106,7 @@ class Preceded:
 
 
 class Encoded:
-    """A reply that was made before."""
+    """A reply that is encoded already, for each of the two protocols."""
 
     __slots__ = ("resp2", "resp3")
 

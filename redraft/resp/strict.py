@@ -66,7 +66,7 @@ class StrictParser:
         return max(0, self._bulk_bytes + 2 - self._parts_bytes) if self._bulk_bytes >= 0 else 0
 
     def take_rest(self) -> bytes:
-        """What stands behind the last complete command: the caller's from now on."""
+        """Remove and return the bytes behind the last complete command."""
         rest = bytes(self.buffer)
         self.buffer.clear()
         return rest
@@ -205,7 +205,7 @@ class StrictParser:
 
 
 _UNUSUAL = re.compile(rb"[\"'\v\f\0]")
-"""What is not only a character of a word, or a space between words as `bytes.split` knows it."""
+"""The bytes for which `bytes.split` would not split a line as Redis does."""
 _SPACES = b" \t\n\v\f\r\0"
 """What may stand between words and behind a closing quote (C's isspace)."""
 _WORD_ENDS = b" \t\n\r\0"

@@ -7,7 +7,7 @@ local floor, frexp, huge = math.floor, math.frexp, math.huge
 local WORD = 2 ^ 32
 local ROUNDS = 2 ^ 52 + 2 ^ 51 -- a double this large has no room for fractions
 
--- The bits of an argument, as 0 to 2^32 - 1. What is beyond 2^51 has the bits that the sum's double has last.
+-- The bits of an argument, as 0 to 2^32 - 1. Beyond 2^51 they are the lowest bits of the mantissa of n + ROUNDS.
 local function bits(name, number, ...)
   local given = select(number, ...)
   local n = tonumber(given)
@@ -22,7 +22,7 @@ local function signed(n)
   return n >= 2 ^ 31 and n - WORD or n
 end
 
--- What two bytes have in common, at 256 times the one plus the other: made when it is first needed.
+-- The bitwise AND of two bytes a and b, at index 256 * a + b. The table is made when it is first needed.
 local common
 
 local function make_common()

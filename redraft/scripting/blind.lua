@@ -7,7 +7,7 @@ local private, host = ...
 local unpack, upper = unpack, string.upper
 
 local kept, count = {}, 0 -- the place of the call, the key and the value of each write
-local handed = 0 -- how much of that the host has
+local handed = 0 -- how many words of `kept` the host has taken
 
 -- `name` is nil where no write may be kept.
 function private.begin_keeping(name)

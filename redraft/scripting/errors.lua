@@ -23,8 +23,8 @@ end
 
 local OWN_LEVELS = 30 -- more than our own functions take around a protected call
 
--- Whether an error of the hook would end a script. The hook is also called just before and behind one, where nothing
--- would catch it.
+-- Whether an error of the hook would end a script. The hook is also called just before and after a script, where
+-- nothing would catch it.
 local function is_in_script()
   if running() then return true end
   for level = 3, OWN_LEVELS do
@@ -114,7 +114,7 @@ local function relocate(err)
   return type(err) == 'string' and relocated(err, script_frame()) or err
 end
 
--- What pcall answers: of an error table its text alone, as Redis has it for scripts from before such tables.
+-- What pcall answers. For an error table it is only the text, as in Redis, where older scripts expect a string.
 local function caught(ok, ...)
   if ok then return ok, ... end
   local err = ...

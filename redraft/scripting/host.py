@@ -28,8 +28,9 @@ class Host(Protocol):
         """
 
     def write_blindly(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Later calls of a series have begun, each by the command `Series.blind` with a key and a value. All have ended
-        since, but perhaps for the last one, which has this position."""
+        """Execute writes that Lua has held back. Each is the command `Series.blind` with a key and a value, and was the
+        first request of a later call of the series. The last of these calls is at `position` and may still run; the
+        others have ended."""
 
     def may_call(self, argv: list[bytes]) -> bool:
         """Whether the script's user may execute a command: `redis.acl_check_cmd`.

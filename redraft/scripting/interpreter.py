@@ -26,7 +26,7 @@ class Interpreter:
         self._seed = seed
         self._state: State | None = None
         self._compiled: dict[str, bytes] = {}
-        """The SHA-1 of each source that this state has compiled, as Lua has it."""
+        """The SHA-1 of each source that this state has compiled, as the bytes under which Lua keeps it."""
 
     def compile(self, source: bytes) -> Script:
         """Check a script. Raises CommandError with Redis's words if it does not compile, or its shebang is wrong."""
@@ -62,8 +62,8 @@ class Interpreter:
         return self._answer(state, state.run(sha.encode(), function.encode("latin-1"), keys, argv, host), function)
 
     def run_series(self, sha: str, function: str | None, series: Series, host: Host) -> list[Any]:
-        """Run the first calls of a series, of a script or of a library's function; their reply values. It runs none
-        that was not run or called before, and none where memory is short.
+        """Run the first calls of a series, of a script or of a library's function; their reply values. It runs none if
+        this Lua state has not compiled the script or loaded the library yet, or if memory is short.
 
         What the host raises, other than CommandError, ends the series and stands in the place of its last reply.
         """

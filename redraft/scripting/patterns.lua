@@ -10,7 +10,7 @@ local byte, char, find, sub, concat = string.byte, string.char, string.find, str
 local gmatch, gsub, match, rep = string.gmatch, string.gsub, string.match, string.rep
 local huge, modf, raise = math.huge, math.modf, private.raise
 
-local STEPS = private.STEPS -- that Lua's matcher may take
+local STEPS = private.STEPS -- the most steps that Lua's matcher may take
 local DEEPEST = 200 -- repetitions in one pattern that Lua's matcher may have
 local SHORT = 100 -- bytes of a pattern up to which one try of it counts as one step
 local KNOWN = 1000 -- patterns that are remembered

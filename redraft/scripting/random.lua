@@ -1,5 +1,5 @@
 -- math.random as Redis has it: a sequence of its own, which the same seed begins anew on every machine. It also
--- begins anew when the host has a new seed, which only scripts that draw pay for.
+-- begins anew when the host has a new seed. Only a draw asks for that, so other scripts pay nothing.
 
 local private, host = ...
 local take_seed = host.take_seed

@@ -5,7 +5,7 @@ local select, type, error, unpack, tonumber, tostring = select, type, error, unp
 local format, concat, find, match = string.format, table.concat, string.find, string.match
 local byte, sub = string.byte, string.sub
 
--- What the host answers beside a text that is no string of the script's.
+-- The kinds that the host answers beside a text, where that text is not a plain string reply.
 local STATUS, ERROR, OWN_ERROR, STOP = 1, 2, 3, private.STOP
 local MANY = 50 -- from here on words cross the border as one string and their lengths
 

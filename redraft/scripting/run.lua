@@ -123,7 +123,7 @@ local function answer()
   return PARTS, count, take(1)
 end
 
--- What a run leaves behind, once its answer was taken.
+-- Clears what a run leaves behind, once its answer was taken.
 local function rest()
   parts, count, current, globals.KEYS, globals.ARGV = nil, 0, nil, nil, nil
   keys_of_function, argv_of_function = nil, nil
@@ -241,7 +241,7 @@ return {
     private.hand_over()
     private.begin_keeping(nil)
   end,
-  -- How many parts the last series has left, when its last call has begun, and an answer for each call that has.
+  -- How many parts the last series has left, when its last call has begun, and an answer for each call that began.
   answers = function()
     local all, begun, last_ns = answers or {}, private.place, began_ns
     private.begin()

@@ -141,7 +141,7 @@ end
 -- limit before the first collection ends.
 collectgarbage('setstepmul', 0)
 
--- Options that would outlast the script are looked at and changed nothing.
+-- Options that would outlast the script are accepted, and change nothing.
 function globals.collectgarbage(...)
   local option = ...
   if option == 'stop' or option == 'restart' then return 0 end
@@ -194,7 +194,7 @@ end
 -- In Lua 5.1 a hook belongs to one coroutine, and its C stack is counted for each: both are set right here.
 local DEEPEST = 190
 local depth = 0
-local hooks -- Lua's table of them, which it never clears
+local hooks -- Lua's table of hooks by coroutine, which Lua never clears
 local hook_of_main
 
 sethook(private.hook, '', private.INTERVAL)

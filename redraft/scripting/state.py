@@ -50,7 +50,7 @@ AT_ONCE = 200
 OUT_OF_MEMORY = b"ERR not enough memory"
 
 _STATUS, _ERROR, _OWN_ERROR, _STOP = 1, 2, 3, 4
-"""What a text is that `redis.call` gets; redis.lua has the same numbers."""
+"""The kinds of text that the host answers to `redis.call`; redis.lua has the same numbers."""
 _OK = b"OK", _STATUS
 _FAILED = 3
 """The first of several values that a run answers when it has failed; run.lua has the same number."""
@@ -79,7 +79,7 @@ class Series(NamedTuple):
     most_ns: int
     """No further call begins when the series has taken so long."""
     on_last_call: Callable[[int], None]
-    """Is told, when the series has ended, at what time its last call began."""
+    """Called when the series has ended, with the time at which its last call began."""
     blind: bytes | None = None
     """The name, in lower case, of a command whose calls the host takes later (`Host.write_blindly`)."""
 
@@ -101,7 +101,7 @@ class State:
         self._place = 1
         """Which call of a series the host has heard of last, counted from 1."""
         self._blind_words = 0
-        """How many words of the series's blind writes it has."""
+        """How many words of the series's blind writes the host has taken."""
         runtime = self._runtime = LuaRuntime(
             encoding=None,
             register_eval=False,

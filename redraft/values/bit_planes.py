@@ -24,7 +24,7 @@ PACKED_BYTES = REGISTERS * REGISTER_BITS // 8
 ROW_BYTES = -(-PACKED_BYTES // (REGISTER_BITS * 3)) * 3
 """A sixth of them, rounded up to whole registers."""
 PLACES = ROW_BYTES * 8
-"""Bits of a plane: more than there are registers; those too many are 0."""
+"""Bits of a plane: more than there are registers; the surplus bits are 0."""
 
 _EACH = ((1 << PLACES) - 1) // ((1 << REGISTER_BITS) - 1)
 """A 1 for each register of a row."""

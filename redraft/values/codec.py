@@ -6,9 +6,9 @@ byte 0      the type's tag; 0x80 is set when a deadline follows, 0x20 when the v
 the rest    the payload, as the type defines it
 ```
 
-Tags are listed in `TAGS` and never reused; a record with an unknown tag is damage or comes from a newer version, and
-is refused; 0x40 is none, the image has its own use for it. A string's payload is its bytes, so the commonest record
-costs one concatenation.
+Tags are the constants `TAG_…` and are never reused; a record with an unknown tag is damage or comes from a newer
+version, and is refused; 0x40 is no part of a tag, since the image has its own use for that bit. A string's payload is
+its bytes, so the commonest record costs one concatenation.
 
 A collection that has grown keeps the larger encoding when it shrinks (Redis forgets that in a restart), so that OBJECT
 ENCODING, DUMP and the scans answer the same whether a value was read from an image or built by the log.

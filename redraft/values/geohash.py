@@ -181,7 +181,7 @@ class Area:
         return distance_m(centre, position)
 
     def least_m(self, cell: Cell) -> float:
-        """No position in a cell is nearer to the centre, but for rounding."""
+        """A lower bound, up to rounding, of the distance from the centre to any position in a cell."""
         west, south, east, north = cell.bounds()
         longitude, latitude = self.centre
         u = math.sin(max(south - latitude, latitude - north, 0.0) * _RADIANS / 2)
@@ -193,7 +193,7 @@ class Area:
         return 2.0 * EARTH_RADIUS_M * math.asin(min(1.0, math.sqrt(u * u + cosine * v * v)))
 
     def misses(self, cell: Cell) -> bool:
-        """Whether a cell is outside for sure; most that are outside are."""
+        """Whether a cell is certainly outside the area. For a few cells that are outside it answers False."""
         if self._radius is not None:
             return self.least_m(cell) > self._radius * self.unit_m * ROUNDING
         west, south, east, north = cell.bounds()

@@ -36,7 +36,7 @@ class Hash(Members):
     def __init__(
         self, fields: list[bytes] | None = None, values: list[bytes] | None = None, limits: Thresholds = DEFAULT
     ) -> None:
-        """The lists are this object's from now on."""
+        """The hash takes over the lists: the caller must not use them any more."""
         super().__init__(fields)
         self.values: list[bytes] = [] if values is None else values
         """By position; for reading only."""

@@ -1,4 +1,4 @@
-"""Distinct byte strings in a row, found by name and by position: what sets and hashes are made of.
+"""Distinct byte strings in a row, found by name and by position: what sets, hashes and sorted sets are made of.
 
 Theory. Redis draws a random member from its hash table and scans it by bucket; a Python dict offers neither. So the
 members stand in a list, and dicts tell the position of each. To remove one, the last moves into its place. That makes
@@ -7,8 +7,8 @@ scan has an order of its own (`values.scan_order`).
 
 The dicts come in three sizes. Up to `LINEAR_MEMBERS` there is none: to look through a short list is as fast, and most
 collections are short. Then there is one. Beyond `ONE_SEGMENT_MEMBERS` there are 64, because a dict that grows is copied
-at once: 60 to 190 ms for one of a million keys, in which no client would be served. Which form it is shows in nothing
-but time and memory.
+at once: 60 to 190 ms for one of a million keys, in which no client would be served. The form affects only time and
+memory.
 
 Invariants (`check`): members are distinct; the index, where there is one, has exactly the position of each member.
 
@@ -37,7 +37,7 @@ class Members:
     __slots__ = ("_mask", "_scan_order", "_segments", "compact", "counted_bytes", "members")
 
     def __init__(self, members: list[bytes] | None = None) -> None:
-        """`members` are distinct, and the list is this object's from now on."""
+        """`members` are distinct, and this object takes over the list."""
         self.members: list[bytes] = [] if members is None else members
         """In order; for reading only."""
         self.compact = True

@@ -4,9 +4,9 @@ Theory. A trial (`keyspace.trial`) changes collections in place and must leave t
 million members takes tens of milliseconds; to note what each change has done takes a microsecond. So a large collection
 becomes a *noted* one for as long as a trial lasts: an object of a class that adds notes to what changes it, and nothing
 else. Outside of a trial nobody pays for that. What is noted is undone from the last change to the first, so that also
-the order of members, by which lots are drawn, comes back.
+the order of members, on which SPOP's draws depend, is restored.
 
-A list notes blocks: it copies one of those before it changes it.
+A noted list keeps its original blocks, and copies a block before it changes it.
 
 Invariant: an object is of a class of this module exactly while `_NOTES` has its notes; copies of it, and what a trial
 makes, have none.
@@ -116,7 +116,7 @@ def _insert(row: list[Any], position: int, item: Any) -> None:
 
 
 class NotedList(List):
-    """A list whose changes can be undone. Its row of blocks is its own from the start; `_own` makes a block its own."""
+    """A list whose changes can be undone. It works on a copy of the row of blocks; `_own` copies a block."""
 
     __slots__ = ()
 

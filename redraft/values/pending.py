@@ -140,7 +140,7 @@ class PendingEntries:
             del chunk.ids[half:], chunk.states[half:]
 
     def pop(self, number: int) -> Pending | None:
-        """Have an id pending no longer; its state, if it was."""
+        """Remove an id. Returns its state, or None if it was not pending."""
         place, position = self._find(number)
         if position < 0:
             return None
@@ -152,7 +152,7 @@ class PendingEntries:
         return chunk.states.pop(position)
 
     def remove_all_of(self, consumer: bytes) -> None:
-        """Have no entry of a consumer pending; all chunks are looked at."""
+        """Remove all entries of a consumer. This looks at every chunk."""
         chunks = []
         for chunk in self._chunks:
             kept = [(number, state) for number, state in chunk.items() if state.consumer != consumer]
@@ -173,7 +173,7 @@ class PendingEntries:
         return released
 
     def share(self) -> list[Chunk]:
-        """The chunks as they are now; they stay as they are."""
+        """The present chunks. They will not change: from now on this map copies a chunk before it changes it."""
         self._epoch = object()
         return self._chunks.copy()
 

@@ -50,7 +50,7 @@ class ScanOrder:
         at = bisect_right(self._starts, place_of(member)) - 1
         part = self._parts[at]
         part.append(member)
-        # Members of one place cannot be parted: to try at each doubling only keeps a crowd of them cheap.
+        # Members with the same place cannot be divided. Trying only at each doubling keeps many of them cheap.
         if len(part) >= PART_MEMBERS and not len(part) & len(part) - 1:
             self._divide(at)
 
@@ -83,7 +83,8 @@ class ScanOrder:
 
     def members_from(self, place: int, count: int) -> tuple[list[bytes], int]:
         """`count` members (at least 1) from a place on, or some more where several have one place; and the place where
-        to go on, 0 at the end. Until all are placed it is none, and the place to ask for again."""
+        to go on, 0 at the end. Until all members are placed, it returns none of them, and the place at which to ask
+        again."""
         if self.unplaced:
             return [], max(place, 1)
         found: list[bytes] = []

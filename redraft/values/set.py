@@ -30,7 +30,7 @@ class Set(Members):
     tag: ClassVar[int] = codec.TAG_SET
 
     def __init__(self, members: list[bytes] | None = None, limits: Thresholds = DEFAULT) -> None:
-        """`members` are distinct, and the list is this object's from now on."""
+        """`members` are distinct, and the set takes over the list."""
         super().__init__(members)
         self.compact = fits_intset(self.members, limits)
 

@@ -86,7 +86,7 @@ def numbers_bytes(count: int) -> int:
 
 
 def object_bytes(held: object) -> int:
-    """What an object takes that has no room besides."""
+    """What an object takes that has no separately allocated storage."""
     return allocated(sys.getsizeof(held))
 
 

@@ -35,8 +35,8 @@ Item = TypeVar("Item")
 
 
 class FrozenRows:
-    """Rows of equal length as of one instant. They are this object's, which lets go of what it has encoded: the value
-    may be gone by then, and a million strings are not to be freed at once."""
+    """Rows of equal length as of one instant. This object owns the rows, and drops each member once it is encoded: the
+    value may be deleted meanwhile, and freeing a million strings at once would stall the node."""
 
     __slots__ = ("_rows",)
 

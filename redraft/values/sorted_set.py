@@ -6,9 +6,9 @@ thousand or so, which is searched in O(log n) comparisons at C speed, and whose 
 lengths, answers for ranks. A change costs that index O(log(n/1000)); it is made anew when a list is split or joined,
 at the next question for a rank (0.3 ms for a million members, once in hundreds of changes).
 
-A place is nine bytes that are in order as scores are, and then the member. To look at one of a million objects is to
-wait for memory: two strings are compared with half the waits of two tuples of a float and a string, and a change takes
-16 µs instead of 21.
+A place is nine bytes that are in order as scores are, and then the member. In a large set most of the time goes into
+cache misses. Comparing two strings causes half as many as comparing two tuples of a float and a string, so a change
+takes 16 µs instead of 21.
 
 Ranges are `range`s of positions in the order, *spans*: counting is `len`, a limit is arithmetic, and only what is
 wanted is walked over.
@@ -109,8 +109,8 @@ class LexBound:
 
 
 class FrozenPairs:
-    """Pairs as of one instant. They are this object's, which lets go of what it has encoded: the value may be gone by
-    then, and a million places are not to be freed at once."""
+    """Pairs as of one instant. This object owns the list, and drops each place once it is encoded: the value may be
+    deleted meanwhile, and freeing a million places at once would stall the node."""
 
     __slots__ = ("_places",)
 
@@ -274,7 +274,7 @@ class SortedSet(Members):
         return [place[SCORE_BYTES:] for place in self._order.islice(span.start, span.stop, reverse=backwards)]
 
     def between(self, low: float, high: float) -> Iterator[Pair]:
-        """The pairs with scores from `low` on and below `high`, in order; no rank is asked for, so it is the same soon
+        """The pairs with scores from `low` on and below `high`, in order; it needs no ranks, so it is as fast right
         after a change. Not to be kept while the set changes."""
         return map(pair_at, self._order.irange(place_of(low + 0.0), place_of(high + 0.0), (True, False)))
 

@@ -26,7 +26,7 @@ from redraft.values.thresholds import Thresholds
 VERSION = 1
 SLICE_PENDING = 100
 ENTRY_BYTES = allocated(44) + int(2 * SLOT_BYTES)
-"""Memory of an entry's id, and of their places in a node."""
+"""Memory of an entry's id, and of the entry's slots in the two lists of its node."""
 
 Entry = tuple[int, Fields]
 

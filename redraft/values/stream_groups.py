@@ -1,8 +1,8 @@
 """A consumer group of a stream: how far it has read, and which entries were delivered and not yet acknowledged.
 
 Theory: Redis has a radix tree of pending entries for the group and one for each consumer, both in order of ids. Here
-the group has them all (`values.pending`), and a consumer only the ids of its own ones. Who a pending entry belongs to
-is the entry's own business, so the lists of the consumers follow and are not stored.
+the group has them all (`values.pending`), and a consumer only the ids of its own ones. Each pending entry names its
+consumer, so the consumers' lists are derived from the entries and are not stored.
 
 Invariants (`check`): a consumer's list has exactly the ids of the entries that name it; every consumer that an entry
 names is known.
@@ -17,7 +17,7 @@ from sortedcontainers import SortedList
 from redraft.values.pending import Chunk, Pending, PendingEntries
 
 FEW_OF = 16
-"""A consumer's pending entries are removed one by one when they are less than one in so many."""
+"""A consumer's pending entries are removed one by one if they are at most one in this many of the group's."""
 
 
 class Group:

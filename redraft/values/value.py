@@ -34,10 +34,10 @@ class Value(Protocol):
     tag: ClassVar[int]
     """The type's byte in an image record (see `values.codec`); never reused."""
     counted_bytes: int
-    """What the keyspace has counted for it; 0 of a new one."""
+    """What the keyspace has counted for it; 0 for a new value."""
 
     def __len__(self) -> int:
-        """Members. A collection that becomes empty is deleted by the command that emptied it."""
+        """The number of members. A command that empties a collection deletes it, unless it is a stream."""
 
     def freeze(self) -> Frozen:
         """A copy to encode later; at most tens of ms for a million members."""
