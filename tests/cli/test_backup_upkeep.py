@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -10,6 +11,7 @@ from msgspec import structs
 
 from redraft.cli.backup import upkeep
 from redraft.cli.backup.store import Backup, InUseError, ShardCopy, Store
+from redraft.cli.backup.take import Taker
 from redraft.server.snapshot_files import File
 
 
@@ -36,3 +38,13 @@ def test_new_shards_are_added_to_a_backup_that_is_still_there(tmp_path: Path, mo
     with pytest.raises(InUseError):
         upkeep.Upkeep(store, taker, Mock(), keep=0).follow(float("inf"))
     assert extended == [second]
+
+
+def test_a_backup_is_the_newest_though_the_clock_was_set_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    store = Store(tmp_path)
+    taker = Taker(Mock(), store, 0)
+    for number, seconds in enumerate((2_000_000_000, 1_000_000_000)):
+        monkeypatch.setattr(time, "time_ns", Mock(return_value=seconds * 10**9))
+        taker._finish(Backup(1, "", number, "", "c", [ShardCopy(1, 1, 1, 0, [])], File("config", 0, 0)))
+    store.keep(1)
+    assert [backup.taken_ms for backup in store.backups()] == [1]

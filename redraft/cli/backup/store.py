@@ -19,6 +19,7 @@ The file is long because whatever writes, reads or removes a file here must know
 
 from __future__ import annotations
 
+import calendar
 import fcntl
 import os
 import re
@@ -26,7 +27,7 @@ import struct
 import time
 import zlib
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import msgspec
@@ -53,6 +54,7 @@ FOREVER = Index(1 << 62)
 """An index that is greater than that of any entry."""
 UNKNOWN = Term(0)
 """The term of an entry that nothing is known of."""
+_NAME = "%Y%m%dT%H%M%SZ"
 _RECORD = struct.Struct(">II")
 _entries = msgspec.msgpack.Decoder(list[Entry])
 
@@ -183,9 +185,13 @@ class Store:
             found.append(backup)
         return found
 
-    def has_name(self, name: str) -> bool:
-        """Whether a backup has a name already."""
-        return (self.path / f"{name}.json").exists()
+    def next_name(self, now_ms: int) -> str:
+        """The name of a backup that is finished now. It sorts behind all others even if the clock was set back, or
+        `keep` would remove the newest backup."""
+        for path in self.path.glob("*.json"):
+            with suppress(ValueError):  # a backup that somebody has renamed
+                now_ms = max(now_ms, (calendar.timegm(time.strptime(path.stem, _NAME)) + 1) * 1000)
+        return name_of(now_ms)
 
     def find(self, name: str = "") -> Backup:
         """A backup by its name; the newest one without a name. Raises UserError."""
@@ -446,4 +452,4 @@ def name_of(now_ms: int) -> str:
     >>> name_of(0)
     '19700101T000000Z'
     """
-    return time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(now_ms // 1000))
+    return time.strftime(_NAME, time.gmtime(now_ms // 1000))

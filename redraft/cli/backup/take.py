@@ -31,7 +31,6 @@ from redraft.cli.backup.store import (
     LogWriter,
     ShardCopy,
     Store,
-    name_of,
 )
 from redraft.cli.client import NO_ANSWER, NodeClient, Reacher, RefusedError, maps, pairs
 from redraft.errors import UserError
@@ -101,10 +100,7 @@ class Taker:
 
     def _finish(self, backup: Backup) -> Backup:
         """Give a backup whose files are all there a name of its own."""
-        now_ms = time.time_ns() // 1_000_000
-        while self._store.has_name(name_of(now_ms)):
-            now_ms += 1000
-        backup = structs.replace(backup, name=name_of(now_ms))
+        backup = structs.replace(backup, name=self._store.next_name(time.time_ns() // 1_000_000))
         self._store.finish(backup)
         return backup
 
