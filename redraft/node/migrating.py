@@ -95,4 +95,4 @@ def migration_of(argv: list[bytes], database: int) -> Migration:
 
 def _port(word: bytes) -> int:
     """Parse a port; an invalid one becomes 0, at which nobody listens."""
-    return int(word) if word.isdigit() and int(word) < 1 << 16 else 0
+    return int(word) if word.isdigit() and len(word) <= 5 and int(word) < 1 << 16 else 0

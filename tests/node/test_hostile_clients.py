@@ -14,6 +14,7 @@ from redraft.shard.entry import pack
 from redraft.shard.executor import INTERNAL_ERROR
 from support.fleet import Fleet, say
 from support.member import state
+from support.shards import WorldOfFour
 from support.world import World
 
 OUT_OF_RANGE = "ERR DB index is out of range"
@@ -145,3 +146,18 @@ def test_a_session_command_that_fails_unexpectedly_is_logged_and_answered(
     client.ask("ECHO x")
     with pytest.raises(MemoryError):
         world.tick()
+
+
+def test_a_number_of_thousands_of_digits_is_the_clients_error_wherever_it_stands() -> None:
+    """Python's `int` refuses it with a ValueError, also where keys are looked for and no handler runs yet."""
+    world = WorldOfFour()
+    for declared in world.node.table:
+        for command in (declared, *declared.public_subcommands()):
+            name = command.name.upper().encode().split(b"|")
+            count = abs(command.arity) - len(name)
+            for position in range(count if command.has_keys else 0):
+                client = world.connect()
+                client.send(pack((*name, *[b"1" * (5000 if at == position else 1) for at in range(count)])))
+                world.settle()
+                assert INTERNAL_ERROR.encode() not in client.raw, command.name
+                client.hang_up()

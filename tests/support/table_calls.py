@@ -25,6 +25,7 @@ WORDS = [
     b"ALPHA", b"DESC", b"REPLACE", b"DB", b"ABSTTL", b"FREQ", b"FROMMEMBER", b"BYRADIUS", b"BYBOX", b"m", b"km", b"ASC",
     b"u8", b"i5", b"#1", b"OVERFLOW", b"SAT", b"FAIL", b"AND", b"NOT", b"BEFORE", b"FIELDS", b"MATCH", b"ALL",
     b"TIMEOUT", b"ERROR", b"FORCE", b"JUSTID", b"IDLE", b"ASYNC", b"MIN", b"MAX", b"RANK", b"g", b"c",
+    b"1" * 5000,
 ]  # fmt: skip
 FIXTURES = [
     "SET text foobar", "SET number 10", "RPUSH list a b 1 2", "HSET hash a 1 b x", "SADD set a b c", "SADD ints 1 2 3",
