@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import time
 
 import pytest
 
@@ -88,6 +87,5 @@ def test_redis_takes_and_refuses_the_same_numbers(redis_server: RedisServer) -> 
 
 @pytest.mark.parametrize("begin", [b"", b"0x"])
 def test_a_long_text_that_is_nearly_a_number_is_refused_at_once(begin: bytes) -> None:
-    began = time.process_time()
-    assert parse.maybe_float(begin + b"1" * 20_000 + b"x") is None
-    assert time.process_time() - began < 1  # a thousandth of that; ten times as much if the time is quadratic
+    """In quadratic time this would take many minutes."""
+    assert parse.maybe_float(begin + b"1" * 2_000_000 + b"x") is None

@@ -7,7 +7,6 @@ since its deadline is past.
 from __future__ import annotations
 
 import random
-import time
 
 import pytest
 
@@ -568,7 +567,6 @@ def test_sums_of_random_numbers_are_those_of_redis(shell: Shell, redis_server: R
 
 
 def test_lcs_of_a_short_string_and_a_long_one_takes_no_quadratic_time(shell: Shell) -> None:
-    shell("MSET", "short", "xy", "long", "xay" + "ab" * 100_000)
-    began = time.process_time()
+    """In quadratic time this would take many minutes."""
+    shell("MSET", "short", "xy", "long", "xay" + "ab" * 500_000)
     assert shell("LCS", "short", "long") == b"xy"
-    assert time.process_time() - began < 2  # a fiftieth of that; several times as much if the time is quadratic

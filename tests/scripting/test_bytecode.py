@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import lupa.lua51
 import pytest
 
@@ -50,6 +48,5 @@ def test_a_function_of_more_parameters_than_registers_is_refused() -> None:
 
 
 def test_a_long_word_in_a_script_takes_no_quadratic_time(lua: lupa.lua51.LuaRuntime) -> None:
-    began = time.process_time()
-    assert len(changes(lua, b"return tostring('" + b"a" * 30_000 + b"')")) == 1
-    assert time.process_time() - began < 1  # a hundredth of that; several times as much if the time is quadratic
+    """In quadratic time this would take many minutes."""
+    assert len(changes(lua, b"return tostring('" + b"a" * 1_000_000 + b"')")) == 1
