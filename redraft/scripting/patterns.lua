@@ -80,7 +80,7 @@ end
 local function members(item)
   local set = {}
   for code = 0, 255 do
-    if find(char(code), '^' .. item) then set[code] = true end
+    if find(char(code), '^' .. item .. '$') then set[code] = true end -- an item '$' must not stand last
   end
   return set
 end

@@ -77,3 +77,11 @@ def test_both_matchers_find_the_same(
         script = f"return {{{call}}}"
         ours, lua = evaluate(slow, script, *words), evaluate(quick, script, *words)
         assert repr(ours) == repr(lua), call
+
+
+@pytest.mark.parametrize("pattern", [b"($%b{})", b"${(.-)}", b"$+{a}"])
+def test_a_dollar_sign_is_no_anchor_before_the_end_of_a_pattern(
+    both: tuple[Interpreter, Interpreter], pattern: bytes
+) -> None:
+    for interpreter in both:
+        assert evaluate(interpreter, "return (string.gsub('<${a}>', ARGV[1], 'x'))", pattern) == b"<x>"
