@@ -105,24 +105,27 @@ def _import_files(options: argparse.Namespace, reach: Reacher, selection: Select
     deadlines, records = Deadlines(), saved.records()
     if saved.commands:
         records = ((database, deadlines.postpone_record(record)) for database, record in records)
-    loading.load(records)
-    told |= report.of_loading(loading)
-    undone = 0
-    if saved.commands:
-        changing = Changing(reach, shards, selection, lambda sentence: line.say(f"redraft: {sentence}"))
-        for number, change in enumerate(saved.changes()):
-            for _, argv in change.commands:
-                deadlines.postpone_command(argv)
-            changing.do(change)
-            if number % SHOWN_CHANGES == 0:
-                line.show(f"executing {_percent(changing.commands / saved.commands)}, {changing.commands:,} commands")
-        changing.finish()
-        changing.close()
-        line.show("setting times to live")
-        deadlines.restore(reach, saved.databases | changing.databases)
-        line.clear()
-        told |= report.of_changing(changing)
-        undone = changing.undone
+    with deadlines.warning_if_broken_off(line.say):
+        loading.load(records)
+        told |= report.of_loading(loading)
+        undone = 0
+        if saved.commands:
+            changing = Changing(reach, shards, selection, lambda sentence: line.say(f"redraft: {sentence}"))
+            for number, change in enumerate(saved.changes()):
+                for _, argv in change.commands:
+                    deadlines.postpone_command(argv)
+                changing.do(change)
+                if number % SHOWN_CHANGES == 0:
+                    line.show(
+                        f"executing {_percent(changing.commands / saved.commands)}, {changing.commands:,} commands"
+                    )
+            changing.finish()
+            changing.close()
+            line.show("setting times to live")
+            deadlines.restore(reach, saved.databases | changing.databases)
+            line.clear()
+            told |= report.of_changing(changing)
+            undone = changing.undone
     report.tell(told, as_json=options.json)
     return NOT_ALL if loading.refused or undone else 0
 

@@ -9,11 +9,12 @@ from pathlib import Path
 import pytest
 
 from redraft.cli.client import NodeClient
+from redraft.errors import UserError
 from redraft.rdb import file_writer
 from redraft.rdb.contents import ListContent, StringContent
 from redraft.rdb.encode import encode
 from redraft.shard.entry import pack
-from support.command_line import told
+from support.command_line import redraft, told
 from support.processes import Server
 
 PAST_MS, FUTURE_MS = 1_000_000_000_000, 4_000_000_000_000
@@ -54,3 +55,20 @@ def test_no_key_expires_before_all_commands_of_an_append_only_file_are_executed(
         node("SELECT", database)
         found |= {name: node("PEXPIRETIME", name) for name in node("KEYS", "*")}
     assert found == {b"saved": -1, b"session": FUTURE_MS, b"later": FUTURE_MS, b"swapped": FUTURE_MS}
+
+
+def test_an_import_that_ends_early_says_that_its_keys_do_not_expire(
+    node: NodeClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "appendonly.aof"
+    path.write_bytes(pack((b"SET", b"session", b"1", b"PXAT", b"%d" % FUTURE_MS)))
+    for ending, expected in (KeyboardInterrupt(), 130), (UserError("redraft: out of memory", exit_code=4), 4):
+
+        def end(_: object, ending: BaseException = ending) -> None:
+            raise ending
+
+        monkeypatch.setattr("redraft.cli.transfer.changing.Changing.close", end)
+        status, said = redraft("import", path, "-a", node.address, "--existing", "replace")
+        assert node("PEXPIRETIME", "session") > FUTURE_MS
+        assert status == expected
+        assert "some keys will never expire: empty the target" in said

@@ -12,7 +12,8 @@ time is over.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
 
@@ -39,6 +40,16 @@ class Deadlines:
 
     def __init__(self) -> None:
         self._has_postponed = False
+
+    @contextmanager
+    def warning_if_broken_off(self, say: Callable[[str], None]) -> Iterator[None]:
+        """Enclose an import up to its `restore`. If it ends early, the user learns that deadlines stay postponed."""
+        try:
+            yield
+        except (KeyboardInterrupt, UserError):
+            if self._has_postponed:
+                say("redraft: the import ends early, and some keys will never expire: empty the target, and begin anew")
+            raise
 
     def _postponed(self, deadline_ms: int) -> int:
         if deadline_ms >= FAR_MS:
@@ -86,8 +97,7 @@ def _restore_database(reach: Reacher, database: int) -> None:
                 return
         except UserError as error:
             if not is_passing(error) or time.monotonic() - advanced_at > PATIENCE_SECONDS:
-                advice = "not all keys have their times to live: empty the target, and begin anew"
-                raise UserError(f"{error}; {advice}", error.exit_code) from error
+                raise
             time.sleep(PAUSE_SECONDS)
 
 
