@@ -371,15 +371,15 @@ class Switch:
 
     def check_keys(self, place: int, command: Command, argv: list[bytes]) -> None:
         """Refuse a script's call that names another shard's keys or concerns all shards, since a script is tried and
-        logged in its own shard only. For shut slots the shard's log decides: the script may come before their seal."""
+        logged in its own shard only. Where the map says otherwise, the shard's log decides: the script may come before
+        the seal of slots that are shut, and a leader's config table may not know yet of slots that have come."""
         if is_for_all(command) and PICKS not in command.traits:
             raise CommandError(NOT_AT_ONCE.format(name=command.name))
         node, places = self._node, self.places(command, argv)
-        if SHUT in places:
-            slots = slots_by_log(node.sides[place].shard, node.config.table)
-            if all(key_slot(argv[each]) in slots for each in command.key_positions(argv)):
-                return
-        if not places <= {place}:
+        if places <= {place}:
+            return
+        slots = slots_by_log(node.sides[place].shard, node.config.table)
+        if SEVERAL in places or not all(key_slot(argv[each]) in slots for each in command.key_positions(argv)):
             raise CommandError(NOT_LOCAL)
 
     def _spread(self, session: Session, argv: list[bytes]) -> bool:

@@ -728,3 +728,20 @@ def test_who_gets_a_shard_while_its_table_is_old_takes_no_write_for_slots_that_h
         fleet.settle()
     assert answers(fleet, client) == [b"OK"]
     assert say(fleet, fleet[4].connect(), f"GET {key}") == [b"v"]
+
+
+def test_a_leader_whose_table_is_old_lets_scripts_have_the_slots_that_its_log_has_got(fleet: Fleet) -> None:
+    """Else half of a transaction is done: the third node's map has the slot at the first shard still."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    run(fleet, 20 * RAFT_TICK_MS)
+    key, other = [key for key in KEYS if place(fleet, key) == 0][:2]
+    slot, call = key_slot(key.encode()), "EVAL return(redis.call(unpack(ARGV)))"
+    with deaf(fleet[3].node.config.raft):
+        fleet[4].node.changes.ask(MoveSlots(((slot, slot),), GroupId(2)), lambda _: None)
+        run(fleet, 40 * RAFT_TICK_MS)
+        assert fleet[3].node.sides[1].serves
+        assert (fleet[3].node.slot_map.places[slot], fleet[1].node.slot_map.places[slot]) == (0, 1)
+        client = fleet[1].connect()
+        assert say(fleet, client, "MULTI", f"INCR {key}", f"{call} 1 {key} INCR {key}", "EXEC")[-1] == [1, 2]
+        assert "non local key" in str(say(fleet, client, f"{call} 1 {key} INCR {other}"))
