@@ -188,7 +188,10 @@ class Run:
             moves.stop()
         cluster.calm()
         cluster.run(10 * SECOND)
-        # Who was asked to stop has stopped by now.
+        cluster.run_until(
+            lambda: all(machine.node.shutdown_requested is None for machine in cluster.up()), SETTLE_NS,
+            "a node that was asked to stop does not",
+        )  # fmt: skip
         cluster.calm()
         if self.beyond_disks:
             clients.stop()
