@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from redraft.ids import NodeId
+from redraft.ids import SLOT_COUNT, NodeId
 from redraft.node.clock_words import ClockWord, combine_words
 from redraft.node.parts import Parts
 from redraft.raft.messages import SnapshotMeta
@@ -144,7 +144,9 @@ class Side(Parts):
     def follow_slots(self) -> None:
         """The config table or a local shard's slots have changed: update the routing."""
         node = self.whole
-        if node.switch is None and len(node.config.table.shards) > 1:
+        ownership = node.shard.keyspace.ownership
+        has_lost_slots = ownership is not None and ownership.slots != ((0, SLOT_COUNT - 1),)
+        if node.switch is None and (len(node.config.table.shards) > 1 or has_lost_slots):  # the table may be old
             node.divide()
         if node.slot_map.refresh() and node.switch is not None:
             node.switch.look_again()

@@ -63,7 +63,7 @@ class SlotMap:
         """`shards`: how many the cluster was founded with."""
         self._node = node
         self.version = 1
-        """Rises when a slot is another side's, or shut, or open again."""
+        """Rises when a slot is another side's, or shut, or open again; and when a shard that is led here has others."""
         self.places = [0] * SLOT_COUNT
         """The position of each slot's side, or SHUT."""
         self.owners = self.places
@@ -73,6 +73,8 @@ class SlotMap:
         """The map version and the number of sides for which the ranges were cached."""
         self.done: set[int] = set()
         """Moves that this node has carried out, and of which the config table says nothing yet."""
+        self._logged: dict[GroupId, SlotRanges | None] = {}
+        """The slots of each shard by its log here, as of the last `refresh`."""
         self._epochs: dict[GroupId, int] = {}
         self._made_of: tuple[list[tuple[int, SlotRanges]], int, int] | None = None
         """The inputs of the last `refresh`: the slots of each place (later pairs override earlier ones), the shut slots
@@ -104,7 +106,26 @@ class SlotMap:
 
     def refresh(self) -> bool:
         """Update the map after a change of the table, of a shard's slots, or of whether this node holds a shard.
-        Returns whether the map has changed."""
+        Returns whether the version has risen, so that waiting commands must be routed again."""
+        has_changed = self._refresh_places()
+        if self._have_led_slots_changed() and not has_changed:
+            self.version += 1
+            return True
+        return has_changed
+
+    def _have_led_slots_changed(self) -> bool:
+        """Whether the log of a shard that this node leads has changed its slots since the last call. The map may have
+        known that before; but guests are let in by the log, of which a new leader has not applied everything."""
+        has_changed = False
+        for side in self._node.sides:
+            shard = side.shard
+            slots = None if shard.keyspace.ownership is None else shard.keyspace.ownership.slots
+            if slots != self._logged.get(shard.group):
+                self._logged[shard.group] = slots
+                has_changed |= shard.raft.leader is not None
+        return has_changed
+
+    def _refresh_places(self) -> bool:
         node = self._node
         table = node.config.table
         if not table.shards:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from typing import Any, cast
+from unittest import mock
 
 import pytest
 from msgspec import structs
@@ -14,16 +15,17 @@ from redraft.cluster.table import Table
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId
 from redraft.keyspace.library import sha1
 from redraft.node.forwarded import ForwardedRequest
-from redraft.node.peers import decode_frame
+from redraft.node.peers import Frame, Request, decode_frame
 from redraft.node.placing import TELL_AGAIN_TICKS
 from redraft.node.standing import Remembered
 from redraft.node.switch import LEADERS_MS
 from redraft.raft.messages import EntryKind
+from redraft.shard.entry import pack
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.memory_log import MemoryStorage
 from support.processes import ReplyError
-from support.shards import SplitWorld, WorldOfFew, place_of
+from support.shards import SplitWorld, WorldOfFew, WorldOfOne, fleet_of_four, know_each_other, place_of
 from support.world import Client
 
 KEYS = [f"key-{number}" for number in range(24)]
@@ -745,3 +747,43 @@ def test_a_leader_whose_table_is_old_lets_scripts_have_the_slots_that_its_log_ha
         client = fleet[1].connect()
         assert say(fleet, client, "MULTI", f"INCR {key}", f"{call} 1 {key} INCR {key}", "EXEC")[-1] == [1, 2]
         assert "non local key" in str(say(fleet, client, f"{call} 1 {key} INCR {other}"))
+
+
+def test_a_new_leader_looks_again_at_a_write_that_it_took_before_it_had_applied_a_seal() -> None:
+    """The third node's map has the slot at its new shard already, so the seal changes nothing in that map."""
+    fleet = fleet_of_four()
+    key, heir = next(key for key in KEYS if place(fleet, key) == 0), fleet[3].node
+    slot, log = key_slot(key.encode()), heir.shard.raft._log
+    with (
+        mock.patch.object(log, "take_committed", return_value=[]),
+        mock.patch.object(log, "has_output", log.has_unstable),
+    ):
+        fleet[1].node.changes.ask(MoveSlots(((slot, slot),), GroupId(2)), lambda _: None)
+        run(fleet, 10 * RAFT_TICK_MS)
+        fleet[1].node.leadership.hand_over(fleet[1].node.shard.raft, heir.id)
+        fleet.settle()
+        assert (heir.shard.raft.leader_id, heir.serves, heir.slot_map.places[slot]) == (heir.id, False, 1)
+        by_old_map = Request(99, 1, 0, 2, pack((b"SET", key.encode(), b"v")), epoch=1)
+        heir.incoming.receive_frame(NodeId(2), Frame(requests=[by_old_map]))
+        assert heir.forwarding.held
+    run(fleet, 2 * RAFT_TICK_MS)
+    assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
+
+
+def test_a_leader_whose_table_has_one_shard_still_takes_no_write_for_slots_that_have_left() -> None:
+    fleet = Fleet(world=WorldOfOne)
+    fleet.elect()
+    know_each_other(fleet)
+    key, behind = next(key for key in KEYS if key_slot(key.encode()) >= 8192), fleet[3].node
+    with deaf(behind.config.raft):
+        fleet[1].connect().ask("REDRAFT SPLIT 1")
+        run(fleet, 3000)
+        assert fleet[1].node.slot_map.places[key_slot(key.encode())] == 1
+        fleet[1].node.leadership.hand_over(fleet[1].node.shard.raft, behind.id)
+        run(fleet, 2 * RAFT_TICK_MS)
+        assert behind.serves
+        client = fleet[3].connect()
+        client.ask(f"SET {key} v")
+        fleet.settle()
+    assert answers(fleet, client) == [b"OK"]
+    assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
