@@ -169,6 +169,7 @@ def test_who_asks_by_an_earlier_epoch_for_slots_that_have_left_is_refused_and_th
     table = leader.config.table
     shards = {group: structs.replace(record, epoch=3) for group, record in table.shards.items()}
     leader.config.tables.append(structs.replace(table, version=table.version + 1, shards=shards))
+    leader.slot_map.refresh()
     link = IncomingLink(leader, NodeId(2))
     commands = pack((b"SET", b"k", b"v"))
     for session, epoch in enumerate((2, 3, 0), 1):

@@ -231,7 +231,7 @@ def test_cluster_failover_makes_this_node_the_leader(fleet: Fleet) -> None:
     [
         ("MEET 10.0.0.9 7000", "redraft server --join"), ("ADDSLOTS 1", "redraft move"),
         ("BUMPEPOCH", "redraft table"), ("SETSLOT 1 STABLE", "redraft rebalance"), ("RESET HARD", "redraft leave"),
-        ("REPLICATE x", "redraft members"), ("FORGET x", "redraft remove"),
+        ("REPLICATE x", "redraft replicas"), ("FORGET x", "redraft remove"),
     ],
 )  # fmt: skip
 def test_what_would_change_the_cluster_says_how_it_is_done(fleet: Fleet, line: str, instead: str) -> None:
