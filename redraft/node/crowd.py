@@ -65,8 +65,8 @@ class Crowd:
         """This node serves: execute reads before the tick is over, with those of others."""
         Desk.hold(session)
         kind = (command, session.database, session.protocol)
-        if kind in self.gathered:
-            self.gathered[kind].append((session, commands, command))
+        if (alike := self.gathered.get(kind)) is not None:
+            alike.append((session, commands, command))
         else:
             self._node.visit()
             self.gathered[kind] = [(session, commands, command)]
@@ -76,7 +76,7 @@ class Crowd:
         node = self._node
         gathered, self.gathered = self.gathered, {}
         node.desk.is_crowded = False
-        permission = node.leadership.permission()
+        permission = node.leadership.standing or node.leadership.permission()
         for kind, alike in gathered.items():
             left = self._execute_kind(kind, alike, permission) if permission is not None and node.plain else alike
             node.reads.execute_alone(left, permission)

@@ -4,7 +4,8 @@ Theory. `resp.strict` defines what a request means; hiredis parses the same at C
 inside a request, RESP3's types between requests), waits where Redis refuses (`$600000000`), and reserves memory for as
 many elements as a header announces. So:
 
-* a small chunk that holds one command is cut at line ends; if packing the pieces gives the same bytes, that was it;
+* a small chunk that holds one command is cut at line ends; if every header tells the size of the piece behind it
+  (packing the pieces gives the same bytes), that was it;
 * a chunk goes to hiredis only when nothing is pending, it begins with `*`, it is too short to hold an argument over the
   limit, and its headers do not announce too many elements (`_announces_too_much`, a search at C speed); before AUTH,
   only if it is harmless besides (`_is_harmless`);
@@ -43,6 +44,8 @@ SINGLE_ARGUMENTS = 31
 """A chunk up to this size may be one command: cutting it at line ends and packing it again takes half of what hiredis
 and the checks behind it take, and is right whenever the same bytes come out."""
 _COUNTS = {b"*%d" % count: count for count in range(1, SINGLE_ARGUMENTS + 1)}
+_SIZES = [b"$%d" % size for size in range(SINGLE_BYTES + 1)]
+"""The header of an argument, by its size. For a name and a key, comparing these takes half of what packing takes."""
 LETS_IN = (b"AUTH", b"HELLO")
 """Commands after which a client may be authenticated."""
 _NOTHING = object()
@@ -157,8 +160,13 @@ class RequestParser:
         """The commands that `data` completes. When the client breaks the protocol, `error` is set and the commands
         before are returned."""
         if self._clear and len(data) <= self._single_bytes and data.rfind(b"*") == 0:
-            # One small command, as a client without pipelining sends it: cut at line ends and packed again.
+            # One small command, as a client without pipelining sends it.
             parts = data.split(b"\r\n")
+            if len(parts) == 6:
+                count, first, name, second, key, rest = parts
+                if count == b"*2" and first == _SIZES[len(name)] and second == _SIZES[len(key)] and not rest:
+                    self.packed = data
+                    return [[name, key]]
             command = parts[2::2]
             if _COUNTS.get(parts[0]) == len(command) and _pack(tuple(command)) == data:
                 self.packed = data

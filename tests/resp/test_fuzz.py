@@ -5,7 +5,7 @@ Hypothesis prints the blob of a failing example; `@reproduce_failure` with it ru
 
 from __future__ import annotations
 
-from itertools import takewhile
+from itertools import product, takewhile
 
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
@@ -125,6 +125,12 @@ def test_valid_pipelines(data: bytes, cuts: list[int], authenticated: bool) -> N
 @given(mutated_pipelines(), cuts, st.booleans())
 def test_pipelines_with_a_few_bytes_changed(data: bytes, cuts: list[int], authenticated: bool) -> None:
     assert_agreement(data, cuts, authenticated)
+
+
+def test_a_lone_command_with_any_one_byte_changed() -> None:
+    for whole in (packed([b"GET", b"key"]), packed([b"SET", b"k", b"v"])):
+        for at, byte, gone in product(range(len(whole) + 1), (b"", b"1", b"x", b"$", b"\r", b"\n"), (0, 1)):
+            assert_agreement(whole[:at] + byte + whole[at + gone :], [], authenticated=True)
 
 
 @FUZZ
