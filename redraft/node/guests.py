@@ -168,11 +168,20 @@ class Guests:
                 continue  # it will be refused
             if "pubsub" in command.flags:
                 continue  # any node publishes to any channel
-            if not slots and (closed or (ownership is not None and not ownership.is_known_by(request.epoch))):
+            if not slots and not self._knows_slots(request):
                 return False
             if not node.shard.takes(slots):
                 return False
         return True
+
+    def _knows_slots(self, request: Request) -> bool:
+        """Whether the sender of a request knows which slots this shard has, and none is about to leave."""
+        ownership = self._node.shard.keyspace.ownership
+        return not self._node.shard.closed and (ownership is None or ownership.is_known_by(request.epoch))
+
+    def is_outdated(self, guest: Session) -> bool:
+        """Whether a guest has a request whose sender takes the shard's slots for others than they are now."""
+        return guest in self._unanswered and not self._knows_slots(self._unanswered[guest][1])
 
     def _guest(self, sender: NodeId, number: int) -> Session:
         guest = self._guests.get((sender, number))

@@ -9,7 +9,8 @@ one shard are handed over together; the replies wait in the session's own order,
 * The keys of a transaction lie in one shard. Where they lie is known at its EXEC, so what stands before that is done
   first.
 * So do all keys that a session watches at a time, and those of the transaction that relies on them.
-* A guest's commands go to the guest's side: its own node has looked at their keys.
+* A guest's commands go to the guest's side: its own node has looked at their keys. If slots move while they wait, they
+  follow their keys; but one that concerns all shards is turned away, since only its node can begin that anew.
 
 What this leaves out: who leads a shard, and whether this node may serve it (`resolver`).
 
@@ -55,6 +56,7 @@ if TYPE_CHECKING:
     from redraft.node.blocking import Blocking
     from redraft.node.desk import Desk
     from redraft.node.forwarding import Forwarding
+    from redraft.node.guests import Guests
     from redraft.node.leadership import Leadership
     from redraft.node.reads import Reads
     from redraft.node.redirect import Redirect
@@ -80,6 +82,8 @@ LEADERS_MS = 500
 without an answer a library cannot connect at all, not even for the shards that have leaders."""
 SEVERAL = -1
 """The place of what lies in several shards."""
+OUTDATED = -3
+"""The place of a guest's command for all slots of its shard, if these are not the slots that its node has meant."""
 BY_STATE = frozenset({EXECUTES_QUEUE, UNWATCHES, WATCHES})
 """Traits of commands whose shard depends on what stands before them."""
 
@@ -89,6 +93,7 @@ class Side(Protocol):
 
     blocking: Blocking
     forwarding: Forwarding
+    guests: Guests
     is_visited: bool
     leadership: Leadership
     reads: Reads
@@ -194,7 +199,11 @@ class Switch:
                 session.backlog.extend(commands[position:])
                 self._await_owner(session, argv)
                 return
-            if found == SEVERAL:
+            if found == OUTDATED:
+                if self._turn_away(session, argv):
+                    return
+                begin = position + 1
+            elif found == SEVERAL:
                 if not self._spread(session, argv):
                     session.backlog.extend(commands[position:])
                     return
@@ -205,6 +214,15 @@ class Switch:
             session.backlog.extend(commands[begin:])
         elif begin < len(commands):
             self._hand(place, session, commands[begin:], None if begin else packed, permission)
+
+    def _turn_away(self, guest: Session, argv: list[bytes]) -> bool:
+        """Refuse a guest's whole request, so that its node sends it again, and return True. If some of it was executed
+        already, only this command fails."""
+        side = self._node.sides[guest.side]
+        if not guest.out and not guest.segments:
+            return side.guests.refuse(guest)
+        guest.reply(side.router.refuse(guest, argv, CommandError(IS_MOVING)))
+        return False
 
     def _known_places(self, commands: list[list[bytes]]) -> list[int]:
         """The places of commands, up to the first that does not name one key, or whose slot is shut."""
@@ -308,9 +326,10 @@ class Switch:
         side.router.route(session, commands, packed, permission)
 
     def _place(self, session: Session, command: Command, argv: list[bytes]) -> int:
-        """The place of a command's shard, or SEVERAL."""
+        """The place of a command's shard, or SEVERAL, SHUT or OUTDATED."""
         if session.is_guest and not command.has_keys and EXECUTES_QUEUE not in command.traits:
-            return session.side
+            is_outdated = is_for_all(command) and self._node.sides[session.side].guests.is_outdated(session)
+            return OUTDATED if is_outdated else session.side
         if EXECUTES_QUEUE in command.traits:
             places = set().union(*(self.places(each, words, session) for each, words in session.multi or ()))
         elif command.has_keys:

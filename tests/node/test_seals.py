@@ -1,0 +1,85 @@
+"""Commands that a leader has taken, or is asked for, around the entry that seals slots (`keyspace.ownership`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from unittest import mock
+
+import pytest
+
+from redraft.cluster.slot_moves import MoveSlots
+from redraft.ids import GroupId, NodeId
+from redraft.node.peers import Answer, Frame, Request
+from redraft.node.side import Side
+from redraft.shard.entry import pack
+from redraft.slots import key_slot
+from support.fleet import RAFT_TICK_MS, Fleet
+from support.shards import WorldOfFew, fleet_of_four, know_each_other
+
+KEY, OTHER = [key for key in (f"key-{number}" for number in range(24)) if key_slot(key.encode()) < 4096][:2]
+"""Keys of the first of four shards."""
+SLOT = key_slot(KEY.encode())
+SLOTS = b"%d-%d" % (SLOT, SLOT)
+MOVE = MoveSlots(((SLOT, SLOT),), GroupId(2))
+
+
+@pytest.fixture
+def apart() -> Fleet:
+    """Four nodes; the first shard is on the first two, the second on the others. Nodes 1 and 3 lead them."""
+    fleet = Fleet(4, world=WorldOfFew, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet[1].node.config.raft.campaign()
+    for place, node in enumerate((1, 3, 2, 4)):
+        fleet[node].node.sides[place].shard.raft.campaign()
+        fleet[node].node.sides[place].stir()
+    know_each_other(fleet)
+    return fleet
+
+
+def put(side: Side, *words: bytes) -> None:
+    """Put an internal command into the batch of a shard's leader."""
+    argv = [b"REDRAFT", *words]
+    side.shard.add_write(None, side.table.lookup_logged(argv), argv, 0)
+    side.stir()
+
+
+@contextmanager
+def applying_nothing(side: Side) -> Iterator[None]:
+    log = side.shard.raft._log
+    with (
+        mock.patch.object(log, "take_committed", return_value=[]),
+        mock.patch.object(log, "has_output", log.has_unstable),
+    ):
+        yield
+
+
+def answer_of_a_late_heir(*commands: tuple[bytes, ...]) -> Answer:
+    """What a new leader answers to a request of an old epoch, which it takes before it has applied a seal."""
+    fleet = fleet_of_four()
+    heir = fleet[3].node
+    with applying_nothing(heir):
+        fleet[1].node.changes.ask(MOVE, lambda _: None)
+        fleet.pass_time(10 * RAFT_TICK_MS)
+        fleet[1].node.leadership.hand_over(fleet[1].node.shard.raft, heir.id)
+        fleet.settle()
+        by_old_map = Request(99, 1, 0, 2, b"".join(map(pack, commands)), epoch=1)
+        heir.incoming.receive_frame(NodeId(2), Frame(requests=[by_old_map]))
+        assert heir.forwarding.held or heir.reads.gathered
+    with mock.patch.object(heir.peers, "send_answer") as send_answer:
+        fleet.pass_time(2 * RAFT_TICK_MS)
+    heir.check()
+    answer: Answer
+    (answer,) = (call.args[1] for call in send_answer.call_args_list if call.args[1].session == 99)
+    return answer
+
+
+@pytest.mark.parametrize("name", [b"DBSIZE", b"FLUSHALL"])
+def test_a_new_leader_refuses_a_share_for_all_slots_that_it_took_before_it_had_applied_a_seal(name: bytes) -> None:
+    """The other shard may have done its share before it had the slot, and the sender knows nothing of the move."""
+    assert answer_of_a_late_heir((name,)).refused
+
+
+def test_a_command_for_all_slots_fails_where_those_before_it_in_its_request_are_done() -> None:
+    answer = answer_of_a_late_heir((b"INCR", OTHER.encode()), (b"FLUSHALL",), (b"INCR", OTHER.encode()))
+    first, error, last = answer.data.splitlines()
+    assert (first, error.split()[0], last) == (b":1", b"-CLUSTERDOWN", b":2")
