@@ -332,6 +332,8 @@ class Switch:
             return OUTDATED if is_outdated else session.side
         if EXECUTES_QUEUE in command.traits:
             places = set().union(*(self.places(each, words, session) for each, words in session.multi or ()))
+            if any(is_for_all(each) for each, _ in session.multi or ()):  # queued while there was one shard
+                places |= {0, SEVERAL}
         elif command.has_keys:
             places = self.places(command, argv, session)
             if self._names_one_key(command) and argv[0] in self._node.table.by_name:

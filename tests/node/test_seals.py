@@ -14,8 +14,8 @@ from redraft.node.peers import Answer, Frame, Request
 from redraft.node.side import Side
 from redraft.shard.entry import pack
 from redraft.slots import key_slot
-from support.fleet import RAFT_TICK_MS, Fleet
-from support.shards import WorldOfFew, fleet_of_four, know_each_other
+from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.shards import WorldOfFew, WorldOfOne, finish_moves, fleet_of_four, know_each_other
 
 KEY, OTHER = [key for key in (f"key-{number}" for number in range(24)) if key_slot(key.encode()) < 4096][:2]
 """Keys of the first of four shards."""
@@ -83,3 +83,15 @@ def test_a_command_for_all_slots_fails_where_those_before_it_in_its_request_are_
     answer = answer_of_a_late_heir((b"INCR", OTHER.encode()), (b"FLUSHALL",), (b"INCR", OTHER.encode()))
     first, error, last = answer.data.splitlines()
     assert (first, error.split()[0], last) == (b":1", b"-CLUSTERDOWN", b":2")
+
+
+def test_a_transaction_does_not_flush_one_half_of_a_shard_that_was_split_before_its_exec() -> None:
+    fleet = Fleet(world=WorldOfOne)
+    fleet.elect()
+    know_each_other(fleet)
+    client = fleet[1].connect()
+    assert say(fleet, client, f"SET {KEY} v", "MULTI", "FLUSHALL") == [b"OK", b"OK", b"QUEUED"]
+    say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1")
+    finish_moves(fleet)
+    error, value = say(fleet, client, "EXEC", f"GET {KEY}")
+    assert (str(error).split()[0], value) == ("CROSSSLOT", b"v")
