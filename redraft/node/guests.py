@@ -214,7 +214,10 @@ class Guests:
         sender, request = self._unanswered[guest]
         self._node.peers.send_answer(sender, refusal(request))
         self._node.desk.release(guest)
+        has_watches = bool(guest.watched) or guest.watch_dirty
         self._close(sender, request.session)
+        if has_watches and self._node.shard.raft.leader is not None:  # its node takes the keys for watched still
+            self._guest(sender, request.session).watch_dirty = True
         return True
 
     def _close(self, sender: NodeId, number: int) -> None:

@@ -95,3 +95,16 @@ def test_a_transaction_does_not_flush_one_half_of_a_shard_that_was_split_before_
     finish_moves(fleet)
     error, value = say(fleet, client, "EXEC", f"GET {KEY}")
     assert (str(error).split()[0], value) == ("CROSSSLOT", b"v")
+
+
+def test_a_key_stays_watched_when_a_seal_that_is_undone_ends_a_wait_of_its_guest(apart: Fleet) -> None:
+    """The client's node has no replica of the shard, so its map of slots never changes."""
+    client, leader = apart[3].connect(), apart[1].node
+    assert say(apart, client, f"WATCH {OTHER}") + say(apart, client, f"BLPOP {KEY} 0") == [b"OK"]
+    put(leader, b"SEAL", b"1", SLOTS, b"0-4095")
+    apart.settle()
+    put(leader, b"UNSEAL", b"1")
+    apart.pass_time(2 * RAFT_TICK_MS)
+    assert say(apart, apart[1].connect(), f"SET {OTHER} changed", f"RPUSH {KEY} element") == [b"OK", 1]
+    assert client.replies() == [[KEY.encode(), b"element"]]
+    assert say(apart, client, "MULTI", f"SET {OTHER} mine", "EXEC") == [b"OK", b"QUEUED", None]
