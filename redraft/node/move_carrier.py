@@ -224,9 +224,19 @@ class Carrier:
 
     def _catch_up(self) -> Steps:
         """The destination owns the slots, and this shard's log has lost that it had sealed them (`redraft recover`)."""
-        answer = yield self._here(b"SEAL", pack_slots(self._move.slots), self._began_with(self._move.source))
-        expect(answer)
+        yield from self._seal()
         yield from self._give()
+
+    def _seal(self) -> Steps:
+        """Take no more commands for the slots, and have the log say so. From then on the seal keeps them shut."""
+        self._side.shard.closed |= self._slots
+        self._node.follow_slots()
+        try:
+            answer = yield self._here(b"SEAL", pack_slots(self._move.slots), self._began_with(self._move.source))
+        finally:
+            self._side.shard.closed -= self._slots
+            self._node.follow_slots()
+        expect(answer)
 
     def _decline(self, attempt: int) -> Said:
         return self._to(b"DECLINE", b"%d" % attempt, pack_slots(self._move.slots), self._began_with(self._move.to))
@@ -268,18 +278,13 @@ class Carrier:
         finally:
             keyspace.stop_observing(self)
             keyspace.receipts.on_change = None
-            self._side.shard.closed -= self._slots
-            self._node.follow_slots()
 
     def _hand_over(self, number: int) -> Steps:
         """Seal the slots, and bring what is left."""
         self.progress.phase = "seals"
         closed_ns = self._node.clock.monotonic_ns()
         self._check_goes_on()
-        self._side.shard.closed |= self._slots
-        self._node.follow_slots()
-        answer = yield self._here(b"SEAL", pack_slots(self._move.slots), self._began_with(self._move.source))
-        expect(answer)
+        yield from self._seal()
         last: list[bytes] = []
         for part in self._parts([*self._take_due(), *self._take_changes()]):
             if last:
@@ -291,7 +296,6 @@ class Carrier:
         answer = yield self._said_with(b"OWN", number, last, library.encode(self._keyspace.library))
         self._last_key = last[-2] if last else b""
         expect(answer)
-        self._side.shard.closed -= self._slots
         self._node.slot_map.done.add(self._number)
         self._node.follow_slots()
         self.progress.pause_us = (self._node.clock.monotonic_ns() - closed_ns) // 1000
@@ -351,7 +355,7 @@ class Carrier:
     def _check_goes_on(self) -> None:
         """Raises FailedError where the attempt must begin anew, or is not wanted any more."""
         move = self._node.config.table.moves.get(self._number)
-        is_cancelled = move is None or (move.is_cancelled and not self._side.shard.closed)
+        is_cancelled = move is None or (move.is_cancelled and not is_sealed(self._side, self._number))
         if self._is_spoiled or is_cancelled or self._side.shard.keyspace is not self._keyspace:
             raise FailedError
 

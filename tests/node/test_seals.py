@@ -10,6 +10,7 @@ import pytest
 
 from redraft.cluster.slot_moves import MoveSlots
 from redraft.ids import GroupId, NodeId
+from redraft.keyspace import library
 from redraft.node.peers import Answer, Frame, Request
 from redraft.node.side import Side
 from redraft.shard.entry import pack
@@ -108,3 +109,19 @@ def test_a_key_stays_watched_when_a_seal_that_is_undone_ends_a_wait_of_its_guest
     assert say(apart, apart[1].connect(), f"SET {OTHER} changed", f"RPUSH {KEY} element") == [b"OK", 1]
     assert client.replies() == [[KEY.encode(), b"element"]]
     assert say(apart, client, "MULTI", f"SET {OTHER} mine", "EXEC") == [b"OK", b"QUEUED", None]
+
+
+def test_a_source_that_repeats_a_lost_seal_logs_no_write_behind_it(apart: Fleet) -> None:
+    source, destination = apart[1].node, apart[3].node.sides[1]
+    put(destination, b"RECEIVE", b"1", b"1", SLOTS, b"4096-8191")
+    put(destination, b"OWN", b"1", b"1", b"0", b"0", library.encode(library.EMPTY))
+    source.changes.ask(MOVE, lambda _: None)
+    apart.settle()
+    client = apart[1].connect()
+    with applying_nothing(source):
+        last_index = source.shard.raft._log.last_index
+        apart.pass_time(2 * RAFT_TICK_MS)
+        assert source.shard.raft._log.last_index > last_index
+        assert say(apart, client, f"SET {KEY} v") == []
+    finish_moves(apart)
+    assert client.replies() + say(apart, client, f"GET {KEY}") == [b"OK", b"v"]
