@@ -4,8 +4,8 @@ Theory. The config table says which shard owns each slot. A move is decided by t
 shards (`keyspace.ownership`), and the table hears of it after that. So where this node holds one of the two shards, it
 goes by that shard's log: a slot that was sealed and is not given yet is *shut*, and commands for it wait. A slot is
 also shut if a local replica has given it away while the table, or a move in it, still leads there: the table is behind,
-and a later version will name the owner. After a recovery all slots are shut until it is settled who has each
-(`settling`).
+and a later version will name the owner. A seal outlasts a move that has ended without moving anything, and its slots
+stay shut until it is undone. After a recovery all slots are shut until it is settled who has each (`settling`).
 
 What this leaves out: what waits while a slot is shut (`switch`), and how slots move (`moving`).
 """
@@ -158,8 +158,10 @@ class SlotMap:
             if told is not None and ownership.epoch > told.epoch:
                 routed_here = bits_of(told.slots) & ~moved | arrived.get(side.shard.group, 0)
                 shut |= routed_here & ~bits_of(ownership.slots)
+            is_current = told is not None and ownership.epoch >= told.epoch
             for number, each in ownership.leaving.items():
-                if number > table.last_move:
+                is_to_be_undone = is_current and not each.is_given and number not in table.moves
+                if number > table.last_move or is_to_be_undone:
                     shut |= bits_of(each.slots)
         if table.recovery:
             shut = bits_of(((0, SLOT_COUNT - 1),))

@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from redraft.cluster.slot_moves import MoveSlots
+from redraft.cluster.slot_moves import EndMove, MoveSlots
 from redraft.ids import GroupId, NodeId
 from redraft.keyspace import library
 from redraft.node.peers import Answer, Frame, Request
@@ -125,3 +125,20 @@ def test_a_source_that_repeats_a_lost_seal_logs_no_write_behind_it(apart: Fleet)
         assert say(apart, client, f"SET {KEY} v") == []
     finish_moves(apart)
     assert client.replies() + say(apart, client, f"GET {KEY}") == [b"OK", b"v"]
+
+
+def test_slots_are_shut_until_the_seal_of_a_move_that_is_over_is_undone() -> None:
+    """A former leader has ended the move as cancelled, while its successor sealed. The write behind the seal stays."""
+    fleet = fleet_of_four()
+    source, client = fleet[1].node, fleet[1].connect()
+    source.changes.ask(MOVE, lambda _: None)
+    fleet.settle()
+    source.changes.ask(EndMove(1, is_done=False), lambda _: None)
+    fleet.settle()
+    put(source, b"SEAL", b"1", SLOTS, b"0-4095")
+    assert say(fleet, client, f"SET {KEY} v") == [b"OK"]
+    assert source.shard.keyspace.hidden() == {SLOT}
+    client.ask("DBSIZE", f"GET {KEY}")
+    fleet.settle()
+    fleet.pass_time(10 * RAFT_TICK_MS)
+    assert client.replies() == [1, b"v"]
