@@ -332,7 +332,7 @@ class Switch:
             return OUTDATED if is_outdated else session.side
         if EXECUTES_QUEUE in command.traits:
             places = set().union(*(self.places(each, words, session) for each, words in session.multi or ()))
-            if any(is_for_all(each) for each, _ in session.multi or ()):  # queued while there was one shard
+            if any(self._is_for_several(each) for each, _ in session.multi or ()):  # queued while there was one shard
                 places |= {0, SEVERAL}
         elif command.has_keys:
             places = self.places(command, argv, session)
@@ -343,7 +343,7 @@ class Switch:
         elif AWAITS_LEADER in command.traits:
             return 0 if session.multi is not None or self._are_all_led() else SHUT
         else:
-            return SEVERAL if is_for_all(command) else 0
+            return SEVERAL if self._is_for_several(command) else 0
         if EXECUTES_QUEUE in command.traits or WATCHES in command.traits:
             if session.watched or session.watches_remotely or session.watch_dirty:
                 if session.map_version != self._node.slot_map.version:
@@ -357,6 +357,10 @@ class Switch:
         if SHUT in places:
             return SHUT
         return places.pop() if len(places) == 1 else SEVERAL if places else 0
+
+    def _is_for_several(self, command: Command) -> bool:
+        """Whether a command concerns all shards, and there is more than one. A recovery may have left only one."""
+        return is_for_all(command) and (len(self._node.sides) > 1 or self._node.slot_map.is_any_shut())
 
     @staticmethod
     def _names_one_key(command: Command) -> bool:
@@ -394,7 +398,7 @@ class Switch:
         """Refuse a script's call that names another shard's keys or concerns all shards, since a script is tried and
         logged in its own shard only. Where the map says otherwise, the shard's log decides: the script may come before
         the seal of slots that are shut, and a leader's config table may not know yet of slots that have come."""
-        if is_for_all(command) and PICKS not in command.traits:
+        if self._is_for_several(command) and PICKS not in command.traits:
             raise CommandError(NOT_AT_ONCE.format(name=command.name))
         node, places = self._node, self.places(command, argv)
         if places <= {place}:

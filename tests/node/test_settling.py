@@ -16,9 +16,9 @@ from redraft.node.moving import Moving
 from redraft.node.settling import owners
 from redraft.server.recovery import Survivor, taking_over
 from redraft.slots import in_ranges, key_slot, ranges_of
-from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.memory_log import MemoryStorage
-from support.shards import WorldOfFour, know_each_other
+from support.shards import WorldOfFour, WorldOfOne, finish_moves, know_each_other
 from support.tries import tries
 
 ONE, TWO, THREE = (GroupId(FIRST_SHARD_GROUP + place) for place in range(3))
@@ -79,14 +79,39 @@ class Held:
             last = self.ends[moments[group]][group]
             kept = log.entries(log.first_index(), Index(last + 1), 1 << 30)
             log._entries = kept
-            commit = min(log.hard_state.commit, last)
-            survivor = Survivor(
-                NodeId(1), "old", log.start.conf, commit, last, log.term(last), log.hard_state.term
-            )  # fmt: skip
-            words = encode_proposal(Proposal(NodeId(1), 1, Survive(NodeId(1)))) if group == CONFIG_GROUP else b""
-            update = taking_over(group, survivor, words)
-            log.write(update.hard_state, update.entries)
+            take_over(NodeId(1), group, log)
         return min(moments.values())
+
+
+def take_over(node: NodeId, group: GroupId, log: MemoryStorage) -> None:
+    """Make a node the only member of a group, as `redraft recover` does."""
+    last = log.last_index()
+    commit = min(log.hard_state.commit, last)
+    survivor = Survivor(node, "old", log.start.conf, commit, last, log.term(last), log.hard_state.term)
+    words = encode_proposal(Proposal(node, 1, Survive(node))) if group == CONFIG_GROUP else b""
+    update = taking_over(group, survivor, words)
+    log.write(update.hard_state, update.entries)
+
+
+def test_a_survivor_that_never_heard_of_a_second_shard_serves_the_slots_that_its_log_has_given_away() -> None:
+    fleet = Fleet(world=WorldOfOne)
+    fleet.elect()
+    know_each_other(fleet)
+    world = fleet[3]
+    with deaf(world.node.config.raft):
+        say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1")
+        finish_moves(fleet)
+        assert (len(world.node.sides), world.node.slot_map.is_any_shut()) == (1, True)
+        for node in (1, 2, 3):
+            fleet.kill(node)
+    take_over(NodeId(3), CONFIG_GROUP, world.config_log)
+    take_over(NodeId(3), FIRST_SHARD_GROUP, world.log)
+    fleet.start(3)
+    fleet.pass_time(20 * RAFT_TICK_MS)
+    assert not fleet[3].node.slot_map.is_any_shut()
+    replies = say(fleet, fleet[3].connect(), *[f"SET {key} v" for key in KEYS], "DBSIZE")
+    assert replies == [b"OK"] * len(KEYS) + [len(KEYS)]
+    assert say(fleet, fleet[3].connect(), "MULTI", "DBSIZE", "EXEC")[-1] == [len(KEYS)]
 
 
 @pytest.mark.parametrize("seed", range(tries(4)))
