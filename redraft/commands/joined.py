@@ -41,9 +41,9 @@ class Joined:
         if len(argvs) == 1:
             return packed.removeprefix(head)
         # Each call begins with the head, which cannot overlap itself. If it occurs more often, an argument holds it.
-        if set(map(len, argvs)) != {self._argc} or packed.count(head) != len(argvs):
-            return None
-        return packed.replace(head, b"")
+        arguments = packed.replace(head, b"")
+        is_exact = len(packed) - len(arguments) == len(head) * len(argvs)
+        return arguments if is_exact and set(map(len, argvs)) == {self._argc} else None
 
     def maybe_call(self, argvs: list[list[bytes]]) -> tuple[bytes, ...] | None:
         """The one call for several that are not packed yet; None where they cannot be joined."""

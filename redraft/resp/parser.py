@@ -45,7 +45,7 @@ SINGLE_ARGUMENTS = 31
 and the checks behind it take, and is right whenever the same bytes come out."""
 _COUNTS = {b"*%d" % count: count for count in range(1, SINGLE_ARGUMENTS + 1)}
 _SIZES = [b"$%d" % size for size in range(SINGLE_BYTES + 1)]
-"""The header of an argument, by its size. For a name and a key, comparing these takes half of what packing takes."""
+"""The header of an argument, by its size. For two or three arguments, comparing these takes half the time of packing."""
 LETS_IN = (b"AUTH", b"HELLO")
 """Commands after which a client may be authenticated."""
 _NOTHING = object()
@@ -163,12 +163,17 @@ class RequestParser:
             # One small command, as a client without pipelining sends it.
             parts = data.split(b"\r\n")
             if len(parts) == 6:
-                count, first, name, second, key, rest = parts
-                if count == b"*2" and first == _SIZES[len(name)] and second == _SIZES[len(key)] and not rest:
+                count, size0, name, size1, key, rest = parts
+                if count == b"*2" and size0 == _SIZES[len(name)] and size1 == _SIZES[len(key)] and not rest:
                     self.packed = data
                     return [[name, key]]
-            command = parts[2::2]
-            if _COUNTS.get(parts[0]) == len(command) and _pack(tuple(command)) == data:
+            elif len(parts) == 8:
+                count, size0, name, size1, key, size2, value, rest = parts
+                has_sizes = size0 == _SIZES[len(name)] and size1 == _SIZES[len(key)] and size2 == _SIZES[len(value)]
+                if count == b"*3" and has_sizes and not rest:
+                    self.packed = data
+                    return [[name, key, value]]
+            elif _COUNTS.get(parts[0]) == len(command := parts[2::2]) and _pack(tuple(command)) == data:
                 self.packed = data
                 return [command]
         self.packed = None
