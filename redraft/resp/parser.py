@@ -45,7 +45,7 @@ SINGLE_ARGUMENTS = 31
 and the checks behind it take, and is right whenever the same bytes come out."""
 _COUNTS = {b"*%d" % count: count for count in range(1, SINGLE_ARGUMENTS + 1)}
 _SIZES = [b"$%d" % size for size in range(SINGLE_BYTES + 1)]
-"""The header of an argument, by its size. For two or three arguments, comparing these takes half the time of packing."""
+"""The header of an argument, by its size. For two or three arguments, comparing is twice as fast as packing."""
 LETS_IN = (b"AUTH", b"HELLO")
 """Commands after which a client may be authenticated."""
 _NOTHING = object()
