@@ -22,7 +22,7 @@ that fits counts:
 While memory may be full, a session's next command is `LATER` before all else: what is under way decides whether it is
 refused.
 
-The router takes a shorter way for the commands of plain sessions at a node that serves data: they are `HERE`.
+The router has a fast path for the commands of plain sessions at a node that serves data: they are `HERE`.
 """
 
 from __future__ import annotations

@@ -7,8 +7,9 @@ reply is queued behind the others. A command that changes how *earlier* replies 
 CLIENT REPLY), and any that blocks, waits until the session owes nothing: the commands from it on are put into the
 backlog.
 
-`route` is the hot path and flat on purpose: a plain session (no MULTI, authenticated, …) on a plain node (no monitor,
-not paused, not loading) pays one table look-up and one arity check before its handler. All else is in `act`.
+`route` is the fast path and flat on purpose: a plain session (no MULTI, authenticated, …) on a plain node (no monitor,
+not paused, not loading) pays one table look-up and one arity check before its handler. All else takes the
+slow path, `act`.
 
 The two paths must answer alike, so they stand in one file, which is longer than most.
 """

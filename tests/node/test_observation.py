@@ -260,5 +260,5 @@ def test_a_monitor_stops_by_reset_or_by_leaving(world: World, client: Client, ot
     assert client.replies() == []
     third.hang_up()
     assert world.node.observer.monitors == {}
-    assert world.node.plain, "commands take the short road again"
+    assert world.node.plain, "commands take the fast path again"
     assert other("PING") == b"PONG"

@@ -349,7 +349,7 @@ def test_a_chunk_is_canonical_when_it_is_whole_commands_in_resp(data: bytes, can
 
 
 def test_a_long_pipeline_in_chunks_is_canonical_wherever_it_is_cut() -> None:
-    """An import sends chunks that end within a command: all of them stay on the fast road."""
+    """An import sends chunks that end within a command: all of them stay on the fast path."""
     commands = [[b"SET", b"key:%d" % n, b"value"] for n in range(100)]
     data = b"".join(packed(*command) for command in commands)
     for size in range(45, 130):
