@@ -308,8 +308,8 @@ _LIVE = (
          "it, on the largest where nodes differ; where the machines cannot promise it, set it to the election timeout, "
          "and every read asks a majority."),
     _row(RAFT, "max-uncommitted-bytes", Memory(1 << 20), "64mb",
-         "A group that has this much proposed and not yet committed takes no more: its clients' sockets are left "
-         "unread."),
+         "How much a node may have proposed and not yet committed. Its shards have equal shares; while one has used "
+         "up its share, the sockets of the node's clients are left unread."),
     _row(RAFT, "read-consistency", Enum(("linearizable", "stale")), "linearizable",
          "linearizable: a read sees every write acknowledged before it began, on whatever node. stale: any replica "
          "answers at once from what it has; a connection sees its own writes all the same. READONLY allows it for one "
