@@ -19,6 +19,7 @@ from redraft.commands.joined import Joined
 from redraft.commands.options import block_time_at
 from redraft.commands.traits import (
     ALWAYS_ANSWERS,
+    BLOCKS_BY_OPTION,
     BY_NODE,
     FOR_LEADER,
     MISSES,
@@ -255,7 +256,7 @@ class Command:
 
     def blocks(self, argv: list[bytes]) -> bool:
         """Whether this call may wait: XREAD and XREADGROUP do so with BLOCK only."""
-        return self.blocking and (self.group != "stream" or block_time_at(argv) > 0)
+        return self.blocking and (BLOCKS_BY_OPTION not in self.traits or block_time_at(argv) > 0)
 
     @property
     def has_keys(self) -> bool:
