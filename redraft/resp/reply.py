@@ -147,4 +147,3 @@ OK = Status(b"OK")
 QUEUED = Status(b"QUEUED")
 PONG = Status(b"PONG")
 NIL_ARRAY = NilArray()
-EMPTY_ARRAY: list[Any] = []

@@ -9,7 +9,6 @@ import pytest
 from redraft.errors import CommandError
 from redraft.resp.encoder import MANY_STRINGS, encode, encode_all, encode_each, encode_into, format_double
 from redraft.resp.reply import (
-    EMPTY_ARRAY,
     NIL_ARRAY,
     OK,
     PONG,
@@ -42,7 +41,7 @@ BOTH = [
     pytest.param(CommandError("ERR no such key"), b"-ERR no such key\r\n", id="error"),
     pytest.param(CommandError("ERR got 'a\r\nb'"), b"-ERR got 'a  b'\r\n", id="an error stays on its line"),
     pytest.param(CommandError("ERR \xff"), b"-ERR \xff\r\n", id="a client's byte comes back as that byte"),
-    pytest.param(EMPTY_ARRAY, b"*0\r\n", id="empty array"),
+    pytest.param([], b"*0\r\n", id="empty array"),
     pytest.param([b"a", 1, [b"b", []]], b"*3\r\n$1\r\na\r\n:1\r\n*2\r\n$1\r\nb\r\n*0\r\n", id="nested arrays"),
     pytest.param((b"a", b"b"), b"*2\r\n$1\r\na\r\n$1\r\nb\r\n", id="tuple"),
     pytest.param([b"y" * 2000], b"*1\r\n$2000\r\n" + b"y" * 2000 + b"\r\n", id="long element"),
