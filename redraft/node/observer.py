@@ -175,7 +175,7 @@ class Observer:
         return found
 
     def reset_statistics(self) -> None:
-        """CONFIG RESETSTAT."""
+        """Reset the statistics, as CONFIG RESETSTAT asks."""
         self._node.statistics.reset()
         self.follow_slots()
         for side in self._node.sides:

@@ -85,7 +85,7 @@ class NoProcess:
     tcp_port = 0
 
     def rss_bytes(self) -> int:
-        """Nothing."""
+        """There is no process whose memory could be measured."""
         return 0
 
     def secret_bytes(self, size: int) -> bytes:
@@ -100,29 +100,29 @@ class NoProcess:
         return 100.0
 
     def disk_size(self) -> tuple[int, int]:
-        """No disk."""
+        """There is no disk, so its size and its free space are zero."""
         return 0, 0
 
     def log_bytes(self) -> int:
-        """No log."""
+        """There is no log on disk."""
         return 0
 
     def archive_status(self) -> str:
-        """No archive."""
+        """Nothing is archived."""
         return "off"
 
     def archive_trouble(self) -> str:
-        """No archive."""
+        """Nothing is archived, so nothing goes wrong with that."""
         return ""
 
     def cpu_seconds(self) -> dict[str, float]:
-        """No time."""
+        """There is no process whose CPU time could be measured."""
         return {}
 
     def buffer_bytes(self) -> int:
-        """No log."""
+        """There is no log store that could buffer writes."""
         return 0
 
     def storage_statistics(self) -> dict[str, Any]:
-        """No figures."""
+        """There is no storage that could report figures."""
         return {}

@@ -230,7 +230,7 @@ class Scripts:
         return script
 
     def call(self, trial: Trial, argv: list[bytes]) -> Any:
-        """FCALL."""
+        """Run the function that an FCALL names, on trial."""
         library, function = self.functions.find(trial.keyspace.library, argv[1])
         count = _count_keys(argv, NO_COUNT)
         self._admit(function.flags)
@@ -304,7 +304,7 @@ class Scripts:
         return self._read_by(context, argv, script.flags, run)
 
     def call_reading(self, context: Context, argv: list[bytes]) -> Any:
-        """FCALL_RO."""
+        """Run the function that an FCALL_RO names."""
         library, function = self.functions.find(context.keyspace.library, argv[1])
         count = _count_keys(argv, NO_COUNT)
         self._admit(function.flags)

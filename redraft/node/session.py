@@ -45,7 +45,7 @@ not."""
 
 
 class ReplyMode(enum.Enum):
-    """CLIENT REPLY."""
+    """Whether a client gets replies, as CLIENT REPLY has set it."""
 
     ON = "on"
     OFF = "off"

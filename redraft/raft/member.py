@@ -202,7 +202,7 @@ class RaftNode:
         return self._log.entries(Index(self._applied + 1), 1 << 62) if self._applied < self.last_index else []
 
     def status(self) -> Status:
-        """A summary."""
+        """A summary of this member's state."""
         return Status(
             self._config.id, self.role, self.term, self.leader_id, self._log.committed, self._applied,
             self._log.last_index, self._log.stable,

@@ -66,7 +66,7 @@ class Archive:
         return "failing" if self.trouble else "ok" if self._until_ms else "starting"
 
     def statistics(self) -> dict[str, Any]:
-        """For INFO."""
+        """The figures that INFO shows of the archive."""
         return {
             "archive_log_status": self.status(),
             "archive_log_until_ms": self._until_ms,

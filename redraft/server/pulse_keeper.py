@@ -64,7 +64,7 @@ class PulseKeeper:
     """Keeps the process running that sends one node's pulse."""
 
     def __init__(self, node: Node, reactor: Reactor) -> None:
-        """Raises OSError."""
+        """Make the board that the node shares with its pulse. Raises OSError."""
         self._node = node
         self._reactor = reactor
         self._descriptor = _memory_file()
