@@ -52,7 +52,7 @@ class GroupLog:
         self.unreadable_from = Index(0)
         """The first entry of Raft's log that damage has cost; 0 where there is none."""
         self._last = Index(0)
-        self.groups = 1
+        self._groups = 1
         """How many groups the node has."""
         self._tail: list[Entry] = []
         self._tail_bytes = 0
@@ -161,7 +161,15 @@ class GroupLog:
             if len(entry.data) > LARGE_BYTES:
                 self._large.append(entry.index)
         self._last = entries[-1].index
-        most_bytes = TAIL_BYTES // self.groups
+        self._trim()
+
+    def share_with(self, groups: int) -> None:
+        """The node has so many groups now: keep no more in memory than this one's share."""
+        self._groups = groups
+        self._trim()
+
+    def _trim(self) -> None:
+        tail, most_bytes = self._tail, TAIL_BYTES // self._groups
         if self._tail_bytes > most_bytes and len(tail) > 1 and self.group != CONFIG_GROUP:
             drop = 0
             while self._tail_bytes > most_bytes // 2 and drop < len(tail) - 1:

@@ -234,7 +234,7 @@ class LogStore:
         if group not in self._groups:
             self._groups[group] = GroupLog(group, self.read)
             for each in self._groups.values():
-                each.groups = len(self._groups)
+                each.share_with(len(self._groups))
         return self._groups[group]
 
     def read(self, group: GroupId, low: Index, high: Index, max_bytes: int) -> list[Entry]:

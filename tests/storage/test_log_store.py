@@ -179,6 +179,19 @@ def test_more_than_the_memory_keeps_is_read_from_disk(
     assert store.group(ONE).term(Index(1)) == 1
 
 
+def test_an_idle_group_gives_up_memory_for_groups_that_are_added(
+    monkeypatch: pytest.MonkeyPatch, store: LogStore
+) -> None:
+    monkeypatch.setattr(group_log, "TAIL_BYTES", 10_000)
+    written = [entry(index, data=b"x" * 100) for index in range(1, 41)]
+    write(store, written)
+    assert store.group(ONE).memory_bytes() == 4000
+    for group in range(2, 11):
+        store.group(GroupId(group))
+    assert store.group(ONE).memory_bytes() <= 1000
+    assert read(store) == written
+
+
 def test_an_emptied_memory_leaves_the_log_as_it_is(store: LogStore) -> None:
     write(store, [entry(1, data=b"x" * 1000), entry(2)])
     before = store.memory_bytes()
