@@ -13,8 +13,11 @@ read (DEBUG RELOAD, DEBUG DIGEST). What is in memory is not touched by that, nor
 another node lead if one can, and its next flush writes all keys to a new image, which is read once before it takes the
 place of the damaged one. If that is damaged as well, the disk is of no use: the node stops.
 
-Invariants: one flush at a time; the log is compacted only up to an index whose image is durable; a snapshot takes the
-image's place only while no other thread works on it.
+A flush holds its image's files open, and takes a slice of each tick. So only `MOST_FLUSHES` shards of a node flush at a
+time, and the others wait in a queue.
+
+Invariants: one flush of a shard at a time; the log is compacted only up to an index whose image is durable; a snapshot
+takes the image's place only while no other thread works on it.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ from __future__ import annotations
 import enum
 import logging
 from collections.abc import Callable
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from redraft.errors import DamagedDataError
@@ -45,6 +49,29 @@ LOOK_BYTES = 16 * 1024
 """Dirty keys are counted again only after this many more bytes were logged, since that visits every database."""
 SLICE_UNITS = 64
 """Units of work between two looks at the clock."""
+MOST_FLUSHES = 4
+"""How many shards of a node flush at a time."""
+
+
+class FlushQueue:
+    """The shards of one node that flush or want to, in the order in which they asked."""
+
+    def __init__(self) -> None:
+        self._queued: dict[object, Callable[[], None]] = {}
+
+    def join(self, flusher: object, on_turn: Callable[[], None]) -> None:
+        """A shard wants to flush; it keeps its place if it has one. `on_turn` is called when its wait is over."""
+        self._queued[flusher] = on_turn
+
+    def holds_back(self, flusher: object) -> bool:
+        """Whether a shard is in the queue, and must wait."""
+        return flusher in self._queued and flusher not in islice(self._queued, MOST_FLUSHES)
+
+    def leave(self, flusher: object) -> None:
+        """A shard's flush is over, or no longer needed."""
+        self._queued.pop(flusher, None)
+        for on_turn in islice(self._queued.values(), MOST_FLUSHES - 1, MOST_FLUSHES):
+            on_turn()
 
 
 class HasDisk(Protocol):
@@ -57,6 +84,7 @@ class Host(Protocol):
     """What this module needs from the node."""
 
     clock: Clock
+    flush_queue: FlushQueue
     jobs: Jobs
     leadership: Leadership
     now_ms: int
@@ -136,6 +164,8 @@ class Flusher:
         self.writer: ImageWriter | None = None
         self._point: FlushPoint | None = None
         self._wanted = False
+        self._is_queued = False
+        """Whether the shard has a place in the node's queue: a flush waits there, or is under way."""
         self._after_flush: list[Callable[[], None]] = []
         self._after_next_flush: list[Callable[[], None]] = []
         self.needed_behind: dict[NodeId, Index] = {}
@@ -224,16 +254,23 @@ class Flusher:
         if self._shard.raft.installs and not self.gap_end:
             # The image is about to be replaced: nothing may begin to use it. (That waits for the repair of a log.)
             return
-        if self.phase is Phase.IDLE and (self._wanted or self._due()):
-            self._begin()
+        if self.phase is Phase.IDLE and (self._wanted or self._is_queued or self._due()):
+            self._is_queued = True
+            self._node.flush_queue.join(self, self._node.visit)
+            if self._may_begin():
+                self._begin()
         if self.phase is Phase.WRITING:
             self._write_slice()
         self._shard.keyspace.bury(500)
 
     def active(self) -> bool:
         """Whether the next tick has work to do even if nobody calls."""
-        wanted = self._wanted and self.phase is Phase.IDLE
+        wanted = (self._wanted or self._is_queued) and self.phase is Phase.IDLE and self._may_begin()
         return wanted or self.phase is Phase.WRITING or bool(self._shard.keyspace.graveyard)
+
+    def _may_begin(self) -> bool:
+        """The repair of a log does not wait in the queue: shards ahead of it may be waiting for that repair."""
+        return self.gap_end > 0 or not self._node.flush_queue.holds_back(self)
 
     def run_to_end(self) -> None:
         """Flush everything now, in this thread (SHUTDOWN). Raises StorageError."""
@@ -269,6 +306,12 @@ class Flusher:
             self._after_flush += self._after_next_flush  # the next flush holds all that they wait for
             self._after_next_flush = []
             self._wanted = bool(self._after_flush)
+        if self.phase is Phase.IDLE:
+            self._leave_queue()
+
+    def _leave_queue(self) -> None:
+        self._is_queued = False
+        self._node.flush_queue.leave(self)
 
     def _finish_writing(self) -> None:
         while self._shard.flush is not None and self.phase is Phase.WRITING:
@@ -329,6 +372,7 @@ class Flusher:
 
     def _on_finished(self) -> None:
         self._node.visit()  # another flush may be wanted, and the shard may have begun to rest
+        self._leave_queue()
         point = self._point
         assert point is not None
         damage, self._damage = self._damage, None

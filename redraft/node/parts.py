@@ -30,7 +30,7 @@ from redraft.node.door import Door
 from redraft.node.durability_waits import DurabilityWaits
 from redraft.node.evictor import Evictor
 from redraft.node.exec import Exec
-from redraft.node.flusher import Flusher
+from redraft.node.flusher import Flusher, FlushQueue
 from redraft.node.forwarding import Forwarding
 from redraft.node.founding import Founding
 from redraft.node.greeted import Link
@@ -164,6 +164,7 @@ class Parts:
         self.table.rename(settings.rename_command)
         self.often = Often(clock.monotonic_ns)
         self.jobs = Jobs()
+        self.flush_queue = FlushQueue()
         self.statistics = NodeStatistics()
         self.peers = Peers()
         self.founding = Founding()

@@ -113,7 +113,8 @@ class App:
         for name, reason in settings.ignored():
             log.warning("%s has no effect: %s", name, reason)
         members = members_to_found(settings)
-        make_room(settings)
+        opened = OpenImages(threading.RLock())
+        make_room(settings, opened)
         certificates = Certificates(settings)
         listeners = bind_listeners(settings)
         http = _open_http(settings, certificates)
@@ -123,7 +124,6 @@ class App:
         ) as directory:
             address = settings.announce_address or members.get(NodeId(directory.identity.node_id)) or bound
             store = LogStore(directory.log_path)
-            opened = OpenImages(threading.RLock())
             storages = {
                 group: open_shard(directory, store, group, opened) for group in shard_groups(directory.identity)
             }

@@ -30,7 +30,7 @@ from redraft.storage.directory import DataDirectory, NodeIdentity, make_director
 from redraft.storage.image import Image
 from redraft.storage.image_records import FORMAT, FORMAT_WITHOUT_SLOTS, ImageMeta
 from redraft.storage.log_store import LogStore
-from redraft.storage.open_images import MOST_OPEN, OpenImages
+from redraft.storage.open_images import OpenImages
 from redraft.storage.rocks import translated
 
 SNAPSHOT_MARKER = "INSTALL"
@@ -255,7 +255,7 @@ def open_shard(
     if not store.is_aside:
         _complete_restore(path, store, group)
     complete_install(path, store, group)
-    return DiskShardStorage(Image(path, min(MOST_OPEN, directory.identity.shards), opened), store, group)
+    return DiskShardStorage(Image(path, opened), store, group)
 
 
 def new_shard(

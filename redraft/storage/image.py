@@ -32,7 +32,6 @@ from pathlib import Path
 import msgspec
 from rocksdict import (
     BlockBasedOptions,
-    Cache,
     Checkpoint,
     DBCompressionType,
     IngestExternalFileOptions,
@@ -54,15 +53,12 @@ from redraft.storage.image_records import (
     records,
 )
 from redraft.storage.mirror import Mirror
-from redraft.storage.open_images import OpenImages
+from redraft.storage.open_images import FILES_OF_AN_IMAGE, OpenImages
 from redraft.storage.rocks import base_options, close_database, translated
 from redraft.storage.sizes import bytes_of_files
 
 NEW_FILE, NEW_PARTS_FILE = "flush.sst", "flush-parts.sst"
 """The files that a flush writes: records, and the parts of long ones. What a start finds of them was never ingested."""
-
-CACHE_BYTES = 4 << 20
-"""Blocks that a node keeps in memory; of little use, since images are read from end to end."""
 
 
 class _Users:
@@ -104,11 +100,10 @@ class Image:
     """The database: that of the mirror until the image is opened for writing. It is missing while nothing was ever
     written, and closed while the image rests."""
 
-    def __init__(self, path: Path, sharers: int = 1, opened: OpenImages | None = None) -> None:
-        """Look at the image at `path`, or at the place for one. `sharers` images share the open files and the memory
-        that one may have; `opened` are those of the node. Raises StorageError, DamagedDataError."""
+    def __init__(self, path: Path, opened: OpenImages | None = None) -> None:
+        """Look at the image at `path`, or at the place for one. `opened` are the open images of the node. Raises
+        StorageError, DamagedDataError."""
         self.path = path
-        self._sharers = sharers
         self._opened = OpenImages() if opened is None else opened
         self.reopen()
 
@@ -119,14 +114,12 @@ class Image:
         self._users = _Users()
         self._split: dict[bytes, int] = {}
         self._is_there = self._is_made()
-        if not self._is_there:
-            return
-        self._mirror = Mirror(self.path, "image", "opening")
-        self._db = self._mirror.db
+        self._is_untouched = self._is_there
+        """Whether the image was only looked at so far: then it is read through a mirror, which changes nothing."""
         try:
             meta = self.meta()
         except BaseException:
-            self._close_mirror()
+            self.close()
             raise
         self._split = {} if meta is None else dict(meta.split)
 
@@ -148,7 +141,9 @@ class Image:
             self._opened.on_use(self)
 
     def make_place(self) -> None:
-        """Make the image's directory, and those above it, if they are missing: durable. Raises StorageError."""
+        """Make the image's directory, and those above it, if they are missing: durable. From now on it is opened for
+        writing when it is needed. Raises StorageError."""
+        self._is_untouched = False
         with translated(f"making the directory {self.path}"):
             make_directory(self.path)
 
@@ -158,9 +153,10 @@ class Image:
         with translated(f"opening the image {path}"):
             for name in (NEW_FILE, NEW_PARTS_FILE):
                 (path / name).unlink(missing_ok=True)
-            options = base_options(self._sharers)
+            options = base_options()
+            options.set_max_open_files(FILES_OF_AN_IMAGE)
             table = BlockBasedOptions()
-            table.set_block_cache(Cache(CACHE_BYTES // self._sharers))
+            table.set_block_cache(self._opened.cache)
             options.set_block_based_table_factory(table)
             options.set_write_buffer_size(1 << 20)
             self._file_options = base_options()
@@ -182,8 +178,13 @@ class Image:
     def _use(self) -> _Use:
         """Hold the database open: the mirror's where nothing was written yet. Raises StorageError, DamagedDataError."""
         with self._opened.lock:
+            if self._mirror is None and self._is_untouched:
+                self._mirror = Mirror(self.path, "image", "opening")
+                self._db = self._mirror.db
             if self._mirror is None:
                 self.open_for_writing()
+            else:
+                self._opened.on_use(self)
             return _Use(self._opened, self._users)
 
     def _close_mirror(self) -> None:

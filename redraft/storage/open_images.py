@@ -12,8 +12,16 @@ from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Protocol
 
+from rocksdict import Cache
+
+from redraft.storage.rocks import LEAST_OPEN_FILES
+
 MOST_OPEN = 256
 """Where more shards than this are busy, an image is opened for each flush: that holds the node up for 30 ms or more."""
+FILES_OF_AN_IMAGE = LEAST_OPEN_FILES
+"""The descriptors that an open image takes at most. More are of little use, since images are read from end to end."""
+CACHE_BYTES = 4 << 20
+"""Blocks that all images of a node keep in memory together."""
 
 
 class Openable(Protocol):
@@ -34,6 +42,7 @@ class OpenImages:
     def __init__(self, lock: AbstractContextManager[object] | None = None, most: int = MOST_OPEN) -> None:
         """`lock` must be reentrant (`threading.RLock`); none is needed where there is one thread."""
         self.most = most
+        self.cache = Cache(CACHE_BYTES)
         self.lock = nullcontext() if lock is None else lock
         self._open: dict[Openable, None] = {}
         """The one that was used longest ago comes first."""
@@ -49,6 +58,12 @@ class OpenImages:
         for image in images[self.most :]:
             image.make_place()
             image.rest()
+
+    def limit_files(self, files: int) -> None:
+        """Keep no more images open than fit into so many descriptors, and at least one."""
+        with self.lock:
+            self.most = max(1, min(MOST_OPEN, files // FILES_OF_AN_IMAGE))
+            self.close_surplus()
 
     def on_use(self, image: Openable) -> None:
         """An image is open, and used now."""

@@ -18,6 +18,7 @@ log = logging.getLogger("redraft.storage")
 
 MOST_OPEN_FILES = 256
 LEAST_OPEN_FILES = 20
+"""The lowest limit that RocksDB takes; half of it is for files other than sorted ones."""
 _LOCKED = ("while lock file", "lock is already held", "lock hold by")
 """What RocksDB says when another process, or this one, has a database open."""
 
@@ -81,14 +82,13 @@ def memtable_bytes(database: Rdict) -> int:
     return database.property_int_value("rocksdb.size-all-mem-tables") or 0
 
 
-def most_open_files(limit: int, sharers: int = 1) -> int:
-    """How many files a database keeps open in a process that may have so many descriptors; `sharers` databases share
-    what one may have."""
+def most_open_files(limit: int) -> int:
+    """How many files a database keeps open in a process that may have so many descriptors."""
     most = MOST_OPEN_FILES if limit == resource.RLIM_INFINITY else min(MOST_OPEN_FILES, limit // 8)
-    return max(LEAST_OPEN_FILES, most // sharers)
+    return max(LEAST_OPEN_FILES, most)
 
 
-def base_options(sharers: int = 1) -> Options:
+def base_options() -> Options:
     """What every database here has: small memory, checked data, few and small info logs."""
     options = Options(raw_mode=True)
     options.create_if_missing(True)
@@ -99,5 +99,6 @@ def base_options(sharers: int = 1) -> Options:
     options.set_stats_persist_period_sec(0)
     options.set_max_background_jobs(2)
     options.set_max_file_opening_threads(1)
-    options.set_max_open_files(most_open_files(resource.getrlimit(resource.RLIMIT_NOFILE)[0], sharers))
+    options.set_max_open_files(most_open_files(resource.getrlimit(resource.RLIMIT_NOFILE)[0]))
+    options.set_table_cache_num_shard_bits(0)  # else each of 64 parts keeps a file open, whatever the limit is
     return options

@@ -12,11 +12,13 @@ from typing import Any
 import pytest
 
 from redraft.errors import CommandError
+from redraft.node.flusher import MOST_FLUSHES
 from redraft.server import descriptors, http_port, http_view
 from redraft.server.descriptors import make_room
 from redraft.server.logs import start_logging
 from redraft.server.process import SystemProcess
 from redraft.settings import Settings
+from redraft.storage.open_images import FILES_OF_AN_IMAGE, MOST_OPEN, OpenImages
 from redraft.storage.rocks import most_open_files
 from redraft.storage.sizes import bytes_of_files
 
@@ -43,7 +45,7 @@ def files_of_databases(limit: Limit) -> int:
 @pytest.mark.parametrize("hard", [resource.RLIM_INFINITY, 1 << 20])
 def test_the_soft_limit_is_raised_to_what_the_clients_need(monkeypatch: pytest.MonkeyPatch, hard: int) -> None:
     limit, settings = Limit(monkeypatch, 1024, hard), Settings()
-    make_room(settings)
+    make_room(settings, OpenImages())
     assert settings.maxclients == 10_000
     assert limit.soft >= 10_000 + descriptors.RESERVED + files_of_databases(limit)
 
@@ -53,7 +55,7 @@ def test_where_it_cannot_be_raised_maxclients_is_lowered_in_one_line(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, limit: int
 ) -> None:
     made, settings = Limit(monkeypatch, limit, limit), Settings()
-    make_room(settings)
+    make_room(settings, OpenImages())
     (line,) = [record.getMessage() for record in caplog.records]
     assert line == (
         f"the limit of {limit} file descriptors (ulimit -n) leaves room for {settings.maxclients} clients:"
@@ -70,7 +72,7 @@ def test_an_http_port_has_descriptors_of_its_own() -> None:
 
 def test_maxclients_is_not_set_to_more_than_fits(monkeypatch: pytest.MonkeyPatch) -> None:
     limit, settings = Limit(monkeypatch, 1024, 4096), Settings(maxclients=100)
-    make_room(settings)
+    make_room(settings, OpenImages())
     settings.set_many([(b"maxclients", b"1000")])
     assert limit.soft > 1000
     fits = 4096 - descriptors.RESERVED - descriptors.DATABASES * most_open_files(4096)
@@ -83,8 +85,22 @@ def test_maxclients_is_not_set_to_more_than_fits(monkeypatch: pytest.MonkeyPatch
     assert settings.maxclients == 1000
 
 
-def test_however_many_images_a_node_has_they_share_the_files_of_one() -> None:
-    assert 8 * most_open_files(4096, 8) == most_open_files(4096) == most_open_files(resource.RLIM_INFINITY)
+@pytest.mark.parametrize("hard", [1024, 4096, 12_000, 1 << 20])
+def test_open_images_take_only_what_clients_leave(monkeypatch: pytest.MonkeyPatch, hard: int) -> None:
+    limit, settings, images = Limit(monkeypatch, 1024, hard), Settings(), OpenImages()
+    make_room(settings, images)
+    others = settings.maxclients + descriptors.RESERVED + most_open_files(limit.soft)
+    assert others + images.most * FILES_OF_AN_IMAGE <= limit.soft
+    assert images.most == MOST_OPEN if hard == 1 << 20 else MOST_FLUSHES < images.most < MOST_OPEN
+
+
+def test_fewer_clients_leave_room_for_more_images(monkeypatch: pytest.MonkeyPatch) -> None:
+    settings, images = Settings(), OpenImages()
+    Limit(monkeypatch, 4096, 4096)
+    make_room(settings, images)
+    few = images.most
+    settings.set_many([(b"maxclients", b"%d" % (settings.maxclients - 50 * FILES_OF_AN_IMAGE))])
+    assert images.most == few + 50
 
 
 def test_memory_is_looked_at_without_a_descriptor_more(monkeypatch: pytest.MonkeyPatch) -> None:

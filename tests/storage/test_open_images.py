@@ -76,6 +76,27 @@ def test_as_many_are_opened_first_as_may_be(images: list[Image], opened: OpenIma
     assert [meta.applied_index for image in images if (meta := image.meta()) is not None] == [1, 2, 3, 4, 5]
 
 
+def test_a_start_looks_at_no_more_images_at_a_time_than_may_be_open(
+    tmp_path: Path, images: list[Image], opened: OpenImages
+) -> None:
+    def files() -> dict[Path, bytes]:
+        return {path: path.read_bytes() for path in tmp_path.rglob("*") if path.is_file()}
+
+    def descriptors() -> int:
+        return sum(tmp_path in each.resolve().parents for each in Path("/proc/self/fd").iterdir())
+
+    for number, image in enumerate(images):
+        flush(image, 1, {b"k": b"%d" % number})
+        image.close()
+    before = files()
+    for image in images:
+        image.reopen()
+    for number, image in enumerate(images):
+        assert [*image.items()] == [(b"k", b"%d" % number)]
+        assert descriptors() <= MOST, "each has one sorted file"
+    assert files() == before
+
+
 @pytest.mark.parametrize("seed", range(tries(2)))
 def test_any_use_by_several_threads(seed: int, tmp_path: Path, images: list[Image]) -> None:
     """Each thread has images of its own; all share what may be open."""
