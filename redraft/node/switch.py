@@ -345,7 +345,8 @@ class Switch:
         else:
             return SEVERAL if self._is_for_several(command) else 0
         if EXECUTES_QUEUE in command.traits or WATCHES in command.traits:
-            if session.watched or session.watches_remotely or session.watch_dirty:
+            is_bound = session.is_guest and WATCHES in command.traits  # a guest watches at its own side only
+            if is_bound or session.watched or session.watches_remotely or session.watch_dirty:
                 if session.map_version != self._node.slot_map.version:
                     session.watch_dirty = True  # what it watches may be another shard's by now
                     return session.side

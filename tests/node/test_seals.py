@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from unittest import mock
 
@@ -17,6 +17,7 @@ from redraft.shard.entry import pack
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import WorldOfFew, WorldOfOne, finish_moves, fleet_of_four, know_each_other
+from support.world import Client
 
 KEY, OTHER = [key for key in (f"key-{number}" for number in range(24)) if key_slot(key.encode()) < 4096][:2]
 """Keys of the first of four shards."""
@@ -142,3 +143,30 @@ def test_slots_are_shut_until_the_seal_of_a_move_that_is_over_is_undone() -> Non
     fleet.settle()
     fleet.pass_time(10 * RAFT_TICK_MS)
     assert client.replies() == [1, b"v"]
+
+
+def move_during_a_pause(fleet: Fleet, *asked: tuple[Client, str], moves: Sequence[MoveSlots] = (MOVE,)) -> None:
+    """Clients send pipelines, with commas between the commands. Their guests wait at node 1 while slots move."""
+    fleet[1].node.pause.begin(60_000, writes_only=False)
+    for client, pipeline in asked:
+        assert say(fleet, client, *pipeline.split(",")) == []
+    for move in moves:
+        fleet[1].node.changes.ask(move, lambda _: None)
+        finish_moves(fleet)
+    fleet[1].node.pause.end()
+    fleet.pass_time(2 * RAFT_TICK_MS)
+
+
+def test_the_commands_of_a_guest_follow_their_keys_behind_a_watch_too() -> None:
+    fleet = fleet_of_four()
+    client = fleet[3].connect()
+    move_during_a_pause(fleet, (client, f"WATCH {OTHER},INCR {KEY},INCR {OTHER},INCR {KEY}"))
+    assert client.replies() + say(fleet, client, f"GET {KEY}") == [b"OK", 1, 1, 2, b"2"]
+
+
+def test_a_guest_stays_with_its_shard_when_it_watches_a_key_that_has_left() -> None:
+    fleet = fleet_of_four()
+    client = fleet[3].connect()
+    move_during_a_pause(fleet, (client, f"WATCH {KEY},INCR {OTHER}"))
+    assert client.replies() + say(fleet, client, f"GET {OTHER}") == [b"OK", 1, b"1"]
+    assert say(fleet, client, "MULTI", f"INCR {KEY}", "EXEC") == [b"OK", b"QUEUED", None]
