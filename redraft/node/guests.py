@@ -92,8 +92,6 @@ class Guests:
         """The guests whose requests are not answered yet."""
         self._unsent: dict[NodeId, list[Answer]] = {}
         """Refusals that are sent once there is a link to their node, which would otherwise wait for ever."""
-        self._last_id = 0
-        """Guests have negative ids, since clients never have."""
 
     def __len__(self) -> int:
         return len(self._guests)
@@ -186,10 +184,9 @@ class Guests:
     def _guest(self, sender: NodeId, number: int) -> Session:
         guest = self._guests.get((sender, number))
         if guest is None:
-            self._last_id -= 1
-            guest = Session(
-                self._last_id, f"node-{sender}:{number}", "", RequestParser(NO_LIMITS), self._node.steady_ms
-            )
+            # No client has a negative id. It is unique in the node, since a guest may follow its keys to another side.
+            own_id = -self._node.desk.new_id()
+            guest = Session(own_id, f"node-{sender}:{number}", "", RequestParser(NO_LIMITS), self._node.steady_ms)
             guest.is_guest, guest.side = True, self._node.place
             self._guests[sender, number] = guest
             self._node.desk.guests[guest] = self._send_answer

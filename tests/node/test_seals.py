@@ -170,3 +170,16 @@ def test_a_guest_stays_with_its_shard_when_it_watches_a_key_that_has_left() -> N
     move_during_a_pause(fleet, (client, f"WATCH {KEY},INCR {OTHER}"))
     assert client.replies() + say(fleet, client, f"GET {OTHER}") == [b"OK", 1, b"1"]
     assert say(fleet, client, "MULTI", f"INCR {KEY}", "EXEC") == [b"OK", b"QUEUED", None]
+
+
+def test_guests_of_two_shards_are_both_answered_when_their_keys_have_gone_to_a_third() -> None:
+    fleet = fleet_of_four()
+    last = fleet[2].node.sides[3]
+    last.leadership.hand_over(last.shard.raft, NodeId(1))
+    last.stir()
+    fleet.pass_time(2 * RAFT_TICK_MS)
+    far = next(key for key in map(str, range(24)) if key_slot(key.encode()) >= 3 * 4096)
+    far_move = MoveSlots(((key_slot(far.encode()),) * 2,), MOVE.to)
+    one, other = fleet[3].connect(), fleet[3].connect()
+    move_during_a_pause(fleet, (one, f"INCR {KEY}"), (other, f"INCRBY {far} 7"), moves=(MOVE, far_move))
+    assert (one.replies(), other.replies()) == ([1], [7])
