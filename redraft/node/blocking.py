@@ -20,11 +20,14 @@ replaces the part of the log that may have told it.
 
 Invariant: a session is in `_sessions` exactly while it is blocked by this module; those that follow the log are in
 `_following` too.
+
+The file is long because a wait can be ended by its client, by the log, by a lost leader and by slots that move.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from collections.abc import Set as AbstractSet
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from redraft.commands import errors
@@ -39,6 +42,7 @@ from redraft.node.desk import Desk
 from redraft.node.session import NO_REPLY, Blocked, Session
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard.shard import NOT_PROPOSED, UNKNOWN_OUTCOME
+from redraft.slots import key_slot
 
 if TYPE_CHECKING:
     from random import Random
@@ -177,8 +181,29 @@ class Blocking:
                 self._elsewhere[token] = reply
             elif isinstance(reply, Waiter):
                 self._begin_again(token, reply)
+            elif self._was_parted(token, reply):
+                self._begin_again(token)
             else:
                 self._finish(token, reply)
+
+    def end_parted(self, slots: AbstractSet[int]) -> None:
+        """Slots are about to be sealed: end the waits of writes that name keys both in them and in others, and route
+        these again. The seal itself goes by the keys that are waited for, and BLMOVE's destination is none of those."""
+        for token, call in self._calls.items():
+            if call.command is None or call.command.kind is not Kind.DATA_WRITE or token in self._following:
+                continue
+            try:
+                positions = call.command.key_positions(call.argv)
+            except CommandError:
+                continue  # it will be refused
+            if len({key_slot(call.argv[each]) in slots for each in positions}) > 1:
+                self._log_end(token, b"CHANGE")
+
+    def _was_parted(self, token: int, reply: Any) -> bool:
+        """Whether `end_parted` has ended a wait that began here. The same entry ends those of clients that are gone."""
+        if not isinstance(reply, CommandError) or reply.text != errors.UNBLOCKED_BY_CHANGE:
+            return False
+        return token in self._calls and self._calls[token].command is not None
 
     def clear(self) -> None:
         """This node leads from now on: end the waits that earlier leaders, or an earlier life of this node, have left
@@ -322,6 +347,9 @@ class Blocking:
             return
         if token in self._calls:
             self._end_later(token, reply)  # in case this node loses leadership before the UNBLOCK is logged
+        self._log_end(token, reason)
+
+    def _log_end(self, token: int, reason: bytes) -> None:
         self._node.shard.add_write(None, self._unblock_command, [b"REDRAFT", b"UNBLOCK", b"%d" % token, reason], 0)
         self._node.stir()
 

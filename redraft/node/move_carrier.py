@@ -231,6 +231,7 @@ class Carrier:
         """Take no more commands for the slots, and have the log say so. From then on the seal keeps them shut."""
         self._side.shard.closed |= self._slots
         self._node.follow_slots()
+        self._side.blocking.end_parted(self._slots)
         try:
             answer = yield self._here(b"SEAL", pack_slots(self._move.slots), self._began_with(self._move.source))
         finally:

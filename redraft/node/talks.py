@@ -25,6 +25,7 @@ from redraft.resp.parser import RequestParser, pack_large
 if TYPE_CHECKING:
     from redraft.clock import Clock
     from redraft.commands.table import CommandTable
+    from redraft.node.blocking import Blocking
     from redraft.node.clocks import Clocks
     from redraft.node.desk import Desk
     from redraft.node.forwarding import Forwarding
@@ -44,6 +45,7 @@ class FailedError(Exception):
 class Side(Protocol):
     """What this module needs from a node's side of a shard."""
 
+    blocking: Blocking
     clocks: Clocks
     forwarding: Forwarding
     room: Room

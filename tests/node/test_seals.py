@@ -183,3 +183,14 @@ def test_guests_of_two_shards_are_both_answered_when_their_keys_have_gone_to_a_t
     one, other = fleet[3].connect(), fleet[3].connect()
     move_during_a_pause(fleet, (one, f"INCR {KEY}"), (other, f"INCRBY {far} 7"), moves=(MOVE, far_move))
     assert (one.replies(), other.replies()) == ([1], [7])
+
+
+@pytest.mark.parametrize("node", [1, 3])
+def test_a_wait_ends_with_the_seal_of_the_slot_that_its_element_would_go_to(node: int) -> None:
+    fleet = fleet_of_four()
+    waiting, client = fleet[node].connect(), fleet[1].connect()
+    assert say(fleet, waiting, f"BLMOVE {OTHER} {KEY} LEFT LEFT 0") == []
+    fleet[1].node.changes.ask(MOVE, lambda _: None)
+    finish_moves(fleet)
+    assert say(fleet, client, f"RPUSH {OTHER} element", f"LLEN {OTHER}", f"LLEN {KEY}") == [1, 1, 0]
+    assert str(*waiting.replies()).startswith("CROSSSLOT")
