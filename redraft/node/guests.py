@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from redraft.commands import errors
 from redraft.commands.command import Command
+from redraft.commands.traits import WATCHES
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
 from redraft.node.blocking import end_early
@@ -166,6 +167,8 @@ class Guests:
                 continue  # it will be refused
             if "pubsub" in command.flags:
                 continue  # any node publishes to any channel
+            if WATCHES in command.traits and self._knows_slots(request):
+                continue  # a session whose transaction must fail stays with this shard, whatever else it watches
             if not slots and not self._knows_slots(request):
                 return False
             if not node.shard.takes(slots):

@@ -194,3 +194,14 @@ def test_a_wait_ends_with_the_seal_of_the_slot_that_its_element_would_go_to(node
     finish_moves(fleet)
     assert say(fleet, client, f"RPUSH {OTHER} element", f"LLEN {OTHER}", f"LLEN {KEY}") == [1, 1, 0]
     assert str(*waiting.replies()).startswith("CROSSSLOT")
+
+
+def test_a_client_may_watch_a_key_that_has_left_while_its_old_copy_is_not_deleted_yet() -> None:
+    """It has watched another key before the move, so its node asks the same shard again."""
+    fleet = fleet_of_four()
+    client = fleet[3].connect()
+    assert say(fleet, client, f"WATCH {OTHER}") == [b"OK"]
+    with mock.patch.object(fleet[1].node.moving, "_clear"):
+        fleet[1].node.changes.ask(MOVE, lambda _: None)
+        finish_moves(fleet)
+        assert say(fleet, client, f"WATCH {KEY}", "MULTI", f"SET {KEY} v", "EXEC") == [b"OK", b"OK", b"QUEUED", None]
