@@ -10,7 +10,8 @@ one shard are handed over together; the replies wait in the session's own order,
   first.
 * So do all keys that a session watches at a time, and those of the transaction that relies on them.
 * A guest's commands go to the guest's side: its own node has looked at their keys. If slots move while they wait, they
-  follow their keys; but one that concerns all shards is turned away, since only its node can begin that anew.
+  follow their keys; but one that concerns all shards is turned away, since only its node can begin that anew. So
+  is a write that may wait: its node reads in this shard's log what becomes of it (`blocking`).
 
 What this leaves out: who leads a shard, and whether this node may serve it (`resolver`).
 
@@ -151,9 +152,12 @@ class Switch:
             session.backlog.extend(commands)
             return
         slot_map = self._node.slot_map
-        if session.is_guest and session.map_version == slot_map.version:
-            self._hand(session.side, session, commands, packed, permission)
-            return
+        if session.is_guest:
+            if session.map_version == slot_map.version:
+                self._hand(session.side, session, commands, packed, permission)
+                return
+            if session.wait_token and self._node.sides[session.side].guests.refuse(session):
+                return
         if len(commands) == 1:
             alone = commands[0]
             key_at = self._by_one_key.get(alone[0], len(alone))

@@ -205,3 +205,16 @@ def test_a_client_may_watch_a_key_that_has_left_while_its_old_copy_is_not_delete
         fleet[1].node.changes.ask(MOVE, lambda _: None)
         finish_moves(fleet)
         assert say(fleet, client, f"WATCH {KEY}", "MULTI", f"SET {KEY} v", "EXEC") == [b"OK", b"OK", b"QUEUED", None]
+
+
+def test_no_element_is_lost_when_a_pop_has_waited_for_a_move_and_the_source_gets_another_leader() -> None:
+    """The client's node reads in the source's log what has become of a wait, so the wait must begin in no other."""
+    fleet = fleet_of_four()
+    source, waiting, pushing = fleet[1].node, fleet[3].connect(), fleet[2].connect()
+    move_during_a_pause(fleet, (waiting, f"BLPOP {KEY} 0"))
+    source.leadership.hand_over(source.shard.raft, NodeId(3))
+    source.stir()
+    assert say(fleet, pushing, f"RPUSH {KEY} element") == [1]
+    fleet.pass_time(2 * RAFT_TICK_MS)
+    assert say(fleet, pushing, f"LLEN {KEY}") == [0]
+    assert waiting.replies() == [[KEY.encode(), b"element"]]
