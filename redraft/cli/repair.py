@@ -81,9 +81,10 @@ def _require_alone(directory: StoppedDirectory, scratch: Path) -> None:
     path, node = directory.path, directory.identity.node_id
     if directory.identity.shards > 1:
         raise UserError(f"redraft: {path} has {directory.identity.shards} shards: only one can be made anew yet")
-    if directory.installs_snapshot(FIRST_SHARD_GROUP):
+    if directory.has_obsolete_log(FIRST_SHARD_GROUP):
         raise UserError(
-            f"redraft: {path} was being filled from another node: it is not alone. Delete it, and join anew"
+            f"redraft: {path} was taking its data from another node, or leaving it to others: it is not alone."
+            " Delete it, and join anew"
         )
     members = members_of(directory, scratch)
     if len(members) > 1:

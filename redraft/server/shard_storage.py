@@ -30,18 +30,9 @@ from redraft.storage.directory import DataDirectory, NodeIdentity, make_director
 from redraft.storage.image import Image
 from redraft.storage.image_records import FORMAT, FORMAT_WITHOUT_SLOTS, ImageMeta
 from redraft.storage.log_store import LogStore
+from redraft.storage.markers import CLEAR_MARKER, NEW_IMAGE, NEW_IMAGE_MARKER, RESTORE_MARKER, SNAPSHOT_MARKER
 from redraft.storage.open_images import OpenImages
 from redraft.storage.rocks import translated
-
-SNAPSHOT_MARKER = "INSTALL"
-"""The file that says that the snapshot in `incoming` is to be the image."""
-CLEAR_MARKER = "CLEAR"
-"""The file that says that the image and the log are to go, since other nodes hold the shard."""
-RESTORE_MARKER = "RESTORE"
-"""The file that says where the log begins anew, while only the copy of a damaged log store knows that."""
-NEW_IMAGE = "new-image"
-NEW_IMAGE_MARKER = "REPLACE"
-"""The file that says that the image in `new-image` is to take the place of the damaged one."""
 
 REST_EVERY = 500
 REST_SECONDS = 0.001

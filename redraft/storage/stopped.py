@@ -16,6 +16,7 @@ from redraft.storage.directory import NodeIdentity, read_identity
 from redraft.storage.image_reader import ImageReader
 from redraft.storage.locked import LockedDirectory
 from redraft.storage.log_reader import LogReader
+from redraft.storage.markers import CLEAR_MARKER, NEW_IMAGE, NEW_IMAGE_MARKER, RESTORE_MARKER, SNAPSHOT_MARKER
 
 
 class StoppedDirectory(LockedDirectory):
@@ -66,8 +67,10 @@ class StoppedDirectory(LockedDirectory):
         return LogReader(self.path / "log")
 
     def image(self, group: GroupId) -> ImageReader:
-        """A shard's image. Raises StorageError, DamagedDataError."""
-        return ImageReader(self.path / f"shard-{group}" / "image")
+        """A shard's image, or the new one that the next start puts in its place. Raises StorageError,
+        DamagedDataError."""
+        is_replaced = self._has(group, NEW_IMAGE_MARKER) and self._has(group, NEW_IMAGE)
+        return ImageReader(self.path / f"shard-{group}" / (NEW_IMAGE if is_replaced else "image"))
 
     def was_never_written(self, group: GroupId) -> bool:
         """Whether a shard has the place for an image, and nothing there: a node with many shards does not open all."""
@@ -77,4 +80,11 @@ class StoppedDirectory(LockedDirectory):
     def installs_snapshot(self, group: GroupId) -> bool:
         """Whether the node was stopped while it put a snapshot into the image's place, which its next start goes on
         with."""
-        return (self.path / f"shard-{group}" / "INSTALL").exists()
+        return self._has(group, SNAPSHOT_MARKER)
+
+    def has_obsolete_log(self, group: GroupId) -> bool:
+        """Whether the next start discards what the log has of a shard, and begins it anew."""
+        return any(self._has(group, name) for name in (SNAPSHOT_MARKER, CLEAR_MARKER, RESTORE_MARKER))
+
+    def _has(self, group: GroupId, name: str) -> bool:
+        return (self.path / f"shard-{group}" / name).exists()

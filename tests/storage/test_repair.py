@@ -215,6 +215,37 @@ def test_a_member_of_a_cluster_is_not_repaired(directory: Path, repair: Callable
     assert everything(directory) == before
 
 
+@pytest.mark.parametrize("marker", ["INSTALL", "CLEAR", "RESTORE"])
+def test_a_log_that_other_nodes_have_made_obsolete_is_not_repaired(
+    directory: Path, repair: Callable[..., Any], marker: str
+) -> None:
+    """The entries that name the other nodes may be the lost ones: then only the marker tells of them."""
+    (directory / IMAGE).with_name(marker).touch()
+    flip(next((directory / IMAGE).glob("*.sst")), 0.3)
+    before = everything(directory)
+    status, said = repair(directory, "--yes")
+    assert (status, "it is not alone" in said) == (1, True)
+    assert everything(directory) == before
+
+
+@pytest.mark.parametrize("is_moved_away", [False, True])
+def test_a_new_image_that_was_about_to_replace_the_damaged_one_is_kept(
+    directory: Path, repair: Callable[..., Any], open_node: Callable[..., Any], *, is_moved_away: bool
+) -> None:
+    image = directory / IMAGE
+    shutil.copytree(image, image.with_name("new-image"))
+    image.with_name("REPLACE").touch()
+    flip(next(image.glob("*.sst")), 0.3)
+    if is_moved_away:
+        image.rename(image.with_name("old"))
+    for name in synced.FILES:
+        (directory / "log" / name).write_bytes(bytes(4096))
+    status, said = repair(directory, "--yes")
+    assert status == 0, said
+    assert f"kept: {FLUSHED + 1} keys" in said
+    assert len(keys_of(open_node(directory))) == KEYS
+
+
 def test_a_running_nodes_directory_is_refused(open_node: Callable[..., Any], repair: Callable[..., Any]) -> None:
     node = open_node()
     assert repair(node.path, "--yes")[0] == 3
