@@ -287,6 +287,8 @@ class Switch:
         refuse those that have waited too long for slots."""
         router, desk = self._node.sides[0].router, self._node.desk
         for session, until_ms in list(self._held_until_ms.items()):
+            if session.killed:
+                continue  # it is about to be closed, and its backlog may be gone
             asks, is_late = self._asks_for_leaders(session.backlog[0]), until_ms <= self._node.steady_ms
             if asks and (session.multi is not None or self._are_all_led()):  # MULTI may have come right before it
                 del self._held_until_ms[session]

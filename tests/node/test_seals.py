@@ -218,3 +218,22 @@ def test_no_element_is_lost_when_a_pop_has_waited_for_a_move_and_the_source_gets
     fleet.pass_time(2 * RAFT_TICK_MS)
     assert say(fleet, pushing, f"LLEN {KEY}") == [0]
     assert waiting.replies() == [[KEY.encode(), b"element"]]
+
+
+def test_a_client_is_cut_off_for_a_lost_write_while_its_next_command_waits_for_a_slot() -> None:
+    """A timer gives the write up as a tick begins, and Raft's clock ticks before the connection is closed."""
+    fleet = fleet_of_four()
+    node, client = fleet[1].node, fleet[1].connect()
+    node.settings.on_unknown_outcome = "close"
+    node.shard.closed |= {SLOT}
+    node.follow_slots()
+    fleet.cut(1)
+    assert say(fleet, client, f"SET {OTHER} v") == []
+    while node.shard.raft.leader is not None:
+        fleet.pass_time(RAFT_TICK_MS)
+    assert say(fleet, client, f"GET {KEY}") == []
+    fleet[1].clock.ns += 60_000_000_000
+    node.begin_tick()
+    node.raft_tick()
+    fleet[1].tick()
+    assert (client.closed, client.replies()) == (True, [])
