@@ -222,15 +222,15 @@ class Blocking:
             if token not in self._following:
                 self._lose(token)
 
-    def begin_reads_again(self, are_concerned: Callable[[list[bytes]], bool] = bool) -> None:
-        """Have reads that block here look again, if their keys are concerned: this node no longer leads, gets other
-        data, or slots have moved. No log knows of their waits."""
+    def begin_reads_again(self, have_moved: Callable[[list[bytes]], bool] | None = None) -> None:
+        """Have reads that block here look again: those whose keys `have_moved`, or else all, since this node no longer
+        leads or gets other data. No log knows of their waits."""
         keyspace = self._node.shard.keyspace
         for token in list(self._sessions):
             waiter = keyspace.waiters.by_token.get(token)
-            if waiter is not None and waiter.local and are_concerned(waiter.keys):
+            if waiter is not None and waiter.local and (have_moved is None or have_moved(waiter.keys)):
                 keyspace.remove_waiter(token)
-                self._begin_again(token, waiter)
+                self._begin_again(token, waiter, has_moved=have_moved is not None)
 
     def _lose(self, token: int) -> None:
         """This node no longer leads, so it cannot end a wait that it has begun: follow the log."""
@@ -244,9 +244,9 @@ class Blocking:
         """Whether a wait follows the log here."""
         return token in self._following
 
-    def _begin_again(self, token: int, waiter: Waiter | None = None) -> None:
+    def _begin_again(self, token: int, waiter: Waiter | None = None, *, has_moved: bool = False) -> None:
         """A wait has ended without a reply: route its command again, to whichever node leads now. `waiter`:
-        what the wait was, if it had begun."""
+        what the wait was, if it had begun. `has_moved`: it is a read whose slots have moved."""
         call = self._calls.get(token)
         session = self._forget(token)
         if session is None or ((waiter is None or not waiter.local) and self._node.guests.refuse(session)):
@@ -254,7 +254,9 @@ class Blocking:
         if call is not None and call.ends is not NO_REPLY:
             self._node.desk.unblock(session, call.ends)
             return
-        if call is None or session.is_guest:  # a guest's own node cannot repeat the command as it stands now
+        # A guest's own node cannot repeat a read, since it does not know what `$` stood for. So the guest follows its
+        # keys when they move, but its wait ends with this node's leadership.
+        if call is None or (session.is_guest and not has_moved):
             self._node.desk.unblock(session, CommandError(errors.UNBLOCKED_BY_CHANGE))
             return
         passed_ms = (self._node.clock.monotonic_ns() - call.since_ns) // 1_000_000

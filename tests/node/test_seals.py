@@ -237,3 +237,18 @@ def test_a_client_is_cut_off_for_a_lost_write_while_its_next_command_waits_for_a
     node.raft_tick()
     fleet[1].tick()
     assert (client.closed, client.replies()) == (True, [])
+
+
+@pytest.mark.parametrize("node", [2, 4])
+def test_a_read_that_waits_misses_no_entry_when_its_stream_moves(apart: Fleet, node: int) -> None:
+    """Node 4 has no replica of the source. The entry comes before the source's leader can begin the wait again."""
+    waiting, adding = apart[node].connect(), apart[3].connect()
+    say(apart, adding, f"XADD {KEY} 1-1 old v")
+    assert say(apart, waiting, f"XREAD BLOCK 0 STREAMS {KEY} $") == []
+    apart[1].node.pause.begin(60_000, writes_only=False)
+    apart[1].node.changes.ask(MOVE, lambda _: None)
+    finish_moves(apart)
+    assert say(apart, adding, f"XADD {KEY} 2-1 new v") == [b"2-1"]
+    apart[1].node.pause.end()
+    apart.pass_time(2 * RAFT_TICK_MS)
+    assert waiting.replies() == [[[KEY.encode(), [[b"2-1", [b"new", b"v"]]]]]]
