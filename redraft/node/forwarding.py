@@ -418,6 +418,9 @@ class Forwarding:
             return
         written = request.session.written
         written[answer.group] = max(written.get(answer.group, 0), answer.write_index)
+        for group, index in answer.written_elsewhere:
+            for session in [share[0] for share in request.shares] or [request.session]:
+                session.written[group] = max(session.written.get(group, 0), index)
         try:
             self._on_executed(request, answer.data)
         except ValueError as error:

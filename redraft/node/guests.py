@@ -18,7 +18,7 @@ from redraft.commands import errors
 from redraft.commands.command import Command
 from redraft.commands.traits import WATCHES
 from redraft.errors import CommandError
-from redraft.ids import NO_NODE, NodeId
+from redraft.ids import NO_NODE, GroupId, NodeId
 from redraft.node.blocking import end_early
 from redraft.node.forwarding import add_internal
 from redraft.node.frames import FrameError
@@ -266,12 +266,20 @@ class Guests:
             size = sum(map(len, guest.out))
             data = b"".join(guest.out) if size <= MOST_ANSWER_BYTES else _too_large(request)
             guest.out.clear()
-            write_index = guest.written.get(request.group, 0)
-            answer = Answer(request.session, request.number, data, write_index=write_index, group=request.group)
-            node.peers.send_answer(sender, answer)
+            node.peers.send_answer(sender, self._answer(guest, request, data))
             if node.shard.raft.leader is None:
                 # Else what it watches would still be watched when this node leads again.
                 self._close(sender, request.session)
+
+    def _answer(self, guest: Session, request: Request, data: bytes) -> Answer:
+        """The answer to a request that was executed. A write that has followed its key also counts as written behind
+        the seal in this shard's log: a node that has not applied the seal would read the key's old copy."""
+        written, group = guest.written, request.group
+        elsewhere: tuple[tuple[GroupId, int], ...] = ()
+        if len(written) > 1:
+            elsewhere = tuple((other, written.pop(other)) for other in sorted(written) if other != group)
+            written[group] = max(written[group], self._node.shard.applied.index)
+        return Answer(request.session, request.number, data, False, written[group], group, elsewhere)
 
     def check(self) -> None:
         """Assert the invariants."""

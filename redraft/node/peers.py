@@ -62,6 +62,8 @@ class Answer(msgspec.Struct, frozen=True, array_like=True):
     write_index: int = 0
     """Where the session's last write stands in the log."""
     group: GroupId = FIRST_SHARD_GROUP
+    written_elsewhere: tuple[tuple[GroupId, int], ...] = ()
+    """The same for each other shard to which a write of the request has followed its key."""
 
 
 def refusal(request: Request) -> Answer:

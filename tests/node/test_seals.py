@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from unittest import mock
 
 import pytest
@@ -15,7 +15,7 @@ from redraft.node.peers import Answer, Frame, Request
 from redraft.node.side import Side
 from redraft.shard.entry import pack
 from redraft.slots import key_slot
-from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.shards import WorldOfFew, WorldOfOne, finish_moves, fleet_of_four, know_each_other
 from support.world import Client
 
@@ -252,3 +252,31 @@ def test_a_read_that_waits_misses_no_entry_when_its_stream_moves(apart: Fleet, n
     apart[1].node.pause.end()
     apart.pass_time(2 * RAFT_TICK_MS)
     assert waiting.replies() == [[[KEY.encode(), [[b"2-1", [b"new", b"v"]]]]]]
+
+
+@pytest.mark.parametrize("pipeline", [f"SET {KEY} new", f"SET {KEY} new,GET {OTHER}"], ids=["bundle", "request"])
+@pytest.mark.parametrize("knows_of_move", [False, True])
+def test_a_readonly_client_sees_its_write_that_has_followed_its_key(pipeline: str, knows_of_move: bool) -> None:
+    """Its node has not applied the write, and perhaps not even the seal."""
+    fleet = fleet_of_four()
+    node, client = fleet[3].node, fleet[3].connect()
+    say(fleet, client, "READONLY", f"SET {KEY} old")
+    fleet[1].node.pause.begin(60_000, writes_only=False)
+    client.ask(*pipeline.split(","))
+    fleet.settle()
+    with ExitStack() as lag:
+        if not knows_of_move:
+            lag.enter_context(applying_nothing(node))
+            lag.enter_context(applying_nothing(node.sides[1]))
+            lag.enter_context(deaf(node.config.raft))
+        fleet[1].node.changes.ask(MOVE, lambda _: None)
+        finish_moves(fleet)
+        if knows_of_move:
+            lag.enter_context(applying_nothing(node.sides[1]))
+        fleet[1].node.pause.end()
+        fleet.settle()
+        assert client.replies()[0] == b"OK"
+        client.ask(f"GET {KEY}")
+        fleet.settle()
+    fleet.pass_time(10 * RAFT_TICK_MS)
+    assert client.replies() == [b"new"]
