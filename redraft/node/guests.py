@@ -152,7 +152,7 @@ class Guests:
 
     def _has_slots(self, request: Request) -> bool:
         """Whether this shard owns all slots of a request. A sender with the current epoch knows the shard's slots,
-        except those that are moving; a command without keys concerns all of them."""
+        except those that are moving; a command without keys concerns all of them, and so do SORT's patterns."""
         node = self._node
         ownership, closed = node.shard.keyspace.ownership, node.shard.closed
         if ownership is None and not closed:
@@ -169,7 +169,8 @@ class Guests:
                 continue  # any node publishes to any channel
             if WATCHES in command.traits and self._knows_slots(request):
                 continue  # a session whose transaction must fail stays with this shard, whatever else it watches
-            if not slots and not self._knows_slots(request):
+            may_name_any = not slots or (command.strays is not None and command.strays(argv))
+            if may_name_any and not self._knows_slots(request):
                 return False
             if not node.shard.takes(slots):
                 return False

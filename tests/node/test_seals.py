@@ -280,3 +280,18 @@ def test_a_readonly_client_sees_its_write_that_has_followed_its_key(pipeline: st
         fleet.settle()
     fleet.pass_time(10 * RAFT_TICK_MS)
     assert client.replies() == [b"new"]
+
+
+def test_a_sort_by_way_of_a_node_that_knows_of_no_split_takes_no_key_that_has_left_for_missing() -> None:
+    fleet = Fleet(world=WorldOfOne)
+    fleet.elect()
+    know_each_other(fleet)
+    client, sorting = fleet[1].connect(), fleet[3].connect()
+    far = next(key for key in map(str, range(24)) if key_slot(key.encode()) >= 8192)
+    say(fleet, client, f"RPUSH {KEY} {far}", f"SET {far} value")
+    with deaf(fleet[3].node.config.raft), applying_nothing(fleet[3].node):
+        say(fleet, client, "REDRAFT SPLIT 1")
+        finish_moves(fleet)
+        assert say(fleet, sorting, f"SORT {KEY} GET * STORE {OTHER}") == []
+    fleet.pass_time(10 * RAFT_TICK_MS)
+    assert str(*sorting.replies()).startswith("CROSSSLOT")
