@@ -14,9 +14,11 @@ from redraft.cli.offline import confirm, opened
 from redraft.cli.parser import Parser
 from redraft.cli.repairing import Found, make_anew, members_of
 from redraft.errors import UserError, reason_of
-from redraft.ids import FIRST_SHARD_GROUP
+from redraft.ids import GroupId
 from redraft.keyspace.image_keys import key_of, slot_of
+from redraft.keyspace.keyspace import KeyspaceMeta
 from redraft.resp.quoting import quoted
+from redraft.server.shard_storage import shard_groups
 from redraft.storage.directory import sync_directory
 from redraft.storage.salvage import LostKeys
 from redraft.storage.stopped import StoppedDirectory
@@ -79,9 +81,7 @@ def _replace(path: Path, new: Path, kept: Path) -> None:
 def _require_alone(directory: StoppedDirectory, scratch: Path) -> None:
     """Raises UserError for a node that has, or may have, others beside it."""
     path, node = directory.path, directory.identity.node_id
-    if directory.identity.shards > 1:
-        raise UserError(f"redraft: {path} has {directory.identity.shards} shards: only one can be made anew yet")
-    if directory.has_obsolete_log(FIRST_SHARD_GROUP):
+    if any(map(directory.has_obsolete_log, shard_groups(directory.identity))):
         raise UserError(
             f"redraft: {path} was taking its data from another node, or leaving it to others: it is not alone."
             " Delete it, and join anew"
@@ -99,26 +99,31 @@ def _require_alone(directory: StoppedDirectory, scratch: Path) -> None:
 def _report(directory: StoppedDirectory, found: Found) -> str:
     lines = [f"node {directory.identity.node_id} of cluster {directory.identity.cluster_id}, {directory.path}"]
     lines += [f"damaged: {sentence}" for sentence in found.damage]
-    lines += [_lost_keys(found, lost) for lost in found.lost_keys]
+    for group, image in found.images.items():
+        lines += [_lost_keys(group, image.keyspace, lost) for lost in image.lost_keys]
     for group, hole in found.lost_entries:
         which = f"entry {hole.first}" if hole.first == hole.last else f"entries {hole.first} to {hole.last}"
         lines.append(f"lost: group {group}'s {which}: {hole.reason}")
-    lines.append(f"kept: {found.keys} keys as of entry {found.image_index}")
+    lines += [
+        f"kept: {image.keys} keys of shard {group} as of entry {image.applied_index}"
+        for group, image in found.images.items()
+    ]
     lines += [
         f"kept: {count} entries of group {group}'s log, which ends with entry {last}"
         for group, (count, last) in found.entries.items()
     ]
-    lines += [
-        "",
-        "What is kept behind a lost entry is executed on what is left without it.",
-        "The old directory stays beside the new one, as it is.",
-        "",
-    ]
+    lines += ["", "What is kept behind a lost entry is executed on what is left without it."]
+    if len(found.images) > 1:
+        lines += [
+            "Group 0 is the config table, and each other group is the shard of its number.",
+            "The node settles which shard owns which slots when it starts; a move that is under way is not resumed.",
+        ]
+    lines += ["The old directory stays beside the new one, as it is.", ""]
     return "\n".join(lines)
 
 
-def _lost_keys(found: Found, lost: LostKeys) -> str:
-    databases, has_slots = found.keyspace.numbers(), found.keyspace.has_slots
+def _lost_keys(group: GroupId, keyspace: KeyspaceMeta, lost: LostKeys) -> str:
+    databases, has_slots = keyspace.numbers(), keyspace.has_slots
 
     def named(key: bytes) -> str:
         database = databases.get(key[:4])
@@ -129,7 +134,7 @@ def _lost_keys(found: Found, lost: LostKeys) -> str:
         return f"{named(key)}, slot {slot_of(key)}," if has_slots else named(key)
 
     if lost.key:
-        return f"lost: the key {named(lost.key)}: {lost.reason}"
+        return f"lost: shard {group}'s key {named(lost.key)}: {lost.reason}"
     after = f"behind {place(lost.after)}" if lost.after else "from the first"
     before = f"before {place(lost.before)}" if lost.before else "to the last"
-    return f"lost: the image's keys {after} and {before.removesuffix(',')}, as many as there were: {lost.reason}"
+    return f"lost: shard {group}'s keys {after} and {before.removesuffix(',')}, as many as there were: {lost.reason}"

@@ -6,27 +6,40 @@ behind it keeps its index; those entries are executed on a state that lacks what
 left). A node that is its own majority has nobody whom such a log could contradict. A member of a larger cluster has: it
 may have acknowledged what is lost, so it is not repaired but replaced.
 
+Each shard is made anew by itself. Their logs and the config table's may then end at different moments of a move, as a
+survivor's do, so the config group's log gets the entry that a recovery ends with: the node settles who owns which slots
+when it starts (`node.settling`). `repair_slots` refuses the damage that this rule is not made for. A lost entry of the
+config group costs no key, since the shards' own logs say what they own.
+
 Nothing is written to the old directory; the new one is whole, and on disk, before it takes the other's place.
 """
 
 from __future__ import annotations
 
+import secrets
 import shutil
-from collections.abc import Iterator
-from contextlib import ExitStack
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 
 from redraft.cli.log_dump import decoded
+from redraft.cli.repair_slots import Remains, require_known_owners, told_ownership
+from redraft.cluster.changes import Change, Survive
+from redraft.cluster.changes import Found as Founding
+from redraft.cluster.config_group import Proposal, encode_proposal
+from redraft.cluster.records import NodeRecord
+from redraft.cluster.table import Table
 from redraft.errors import DamagedDataError, StorageError
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, NO_NODE, GroupId, Index, NodeId, Term
+from redraft.ids import CONFIG_GROUP, NO_NODE, GroupId, Index, NodeId, Term
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
 from redraft.raft.errors import RaftError
 from redraft.raft.membership import Configurations, decode_change
 from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
-from redraft.server.shard_storage import DiskShardStorage, point_of
+from redraft.server.restoring import table_after
+from redraft.server.shard_storage import DiskShardStorage, point_of, shard_groups
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.storage.directory import DataDirectory, NodeIdentity
 from redraft.storage.image import Image
@@ -40,6 +53,19 @@ from redraft.values import codec
 
 BATCH_BYTES = 4 << 20
 OTHER_FILES = ("peers.json",)
+Filled = tuple[Entry, Hole | None]
+"""An entry; if it stands for one that cannot be read, with the hole that this is in."""
+
+
+class KeptImage(NamedTuple):
+    """What was kept of a shard's image, and what was not."""
+
+    keys: int
+    applied_index: Index
+    """The entry that the new image is of."""
+    lost_keys: list[LostKeys]
+    keyspace: KeyspaceMeta
+    """What the image has beside its keys."""
 
 
 class Found(NamedTuple):
@@ -47,21 +73,15 @@ class Found(NamedTuple):
 
     damage: list[str]
     """What is wrong with the stores as a whole, in sentences."""
-    keys: int
-    """Keys of the image that were kept."""
-    image_index: Index
-    """The entry that the new image is of."""
-    lost_keys: list[LostKeys]
+    images: dict[GroupId, KeptImage]
     entries: dict[GroupId, tuple[int, Index]]
     """How many entries of the log were kept, by group, and the last one."""
     lost_entries: list[tuple[GroupId, Hole]]
-    keyspace: KeyspaceMeta
-    """What the image has beside its keys."""
 
     @property
     def is_whole(self) -> bool:
         """Whether nothing was damaged."""
-        return not (self.damage or self.lost_keys or self.lost_entries)
+        return not (self.damage or self.lost_entries or any(image.lost_keys for image in self.images.values()))
 
 
 def members_of(directory: StoppedDirectory, scratch: Path) -> set[NodeId]:
@@ -71,9 +91,9 @@ def members_of(directory: StoppedDirectory, scratch: Path) -> set[NodeId]:
     with ExitStack() as stack:
         log, _ = open_log(directory.path / "log", scratch)
         stack.enter_context(log)
-        point = _point(directory, [])
         for state in log.groups():
-            applied = point.applied if point is not None and state.group == FIRST_SHARD_GROUP else AppliedPoint()
+            point = None if state.group == CONFIG_GROUP else _point(directory, state.group, [])
+            applied = AppliedPoint() if point is None else point.applied
             members |= set(_conf(directory.identity, log, state, applied).members())
     return members
 
@@ -92,62 +112,120 @@ def _conf(identity: NodeIdentity, log: LogReader, state: GroupState, applied: Ap
     return confs.current
 
 
-def _point(directory: StoppedDirectory, damage: list[str]) -> FlushPoint | None:
+def _point(directory: StoppedDirectory, group: GroupId, damage: list[str]) -> FlushPoint | None:
     """The point of the log that the shard's image is of; None if that cannot be read, or nothing was ever flushed."""
+    if directory.was_never_written(group):
+        return None
     try:
-        with directory.image(FIRST_SHARD_GROUP) as image:
+        with directory.image(group) as image:
             meta = image.meta()
             return None if meta is None else point_of(image.path, meta)
     except StorageError as error:
-        damage.append(f"{error}: nothing of the image is kept")
+        damage.append(f"shard {group}: {error}: nothing of the image is kept")
         return None
 
 
 def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> Found:
     """Make the directory `new` of what can be read of `old`; it is durable, and a node starts from it. Raises
-    StorageError."""
-    damage: list[str] = []
-    lost_keys: list[LostKeys] = []
-    lost_entries: list[tuple[GroupId, Hole]] = []
+    StorageError, and UserError where it cannot be told which shard owns which slots."""
+    identity, groups = old.identity, shard_groups(old.identity)
+    found = Found([], {}, {}, [])
+    damage = found.damage
+    refusal = _refusal(old.path / "log")
     with ExitStack() as stack:
         log, reason = open_log(old.path / "log", scratch)
         stack.enter_context(log)
-        directory = stack.enter_context(DataDirectory(new, old.identity))
+        directory = stack.enter_context(DataDirectory(new, identity))
         for name in OTHER_FILES:
             if (old.path / name).exists():
                 shutil.copyfile(old.path / name, new / name)
-        store, image = LogStore(directory.log_path), Image(directory.image_path(FIRST_SHARD_GROUP))
-        stack.callback(store.close)
-        stack.callback(image.close)
-        states = {state.group: state for state in log.groups()}
-        reader: ImageReader | None = None
+        store = stack.enter_context(closing(LogStore(directory.log_path)))
+        states = {group: GroupState(group, None, SnapshotMeta(), Index(0)) for group in (CONFIG_GROUP, *groups)}
+        states |= {state.group: state for state in log.groups() if state.group in states}
         damage += [reason] if reason else []
         damage += log.damage
-        point = _point(old, damage)
-        start = states[FIRST_SHARD_GROUP].start if FIRST_SHARD_GROUP in states else SnapshotMeta()
-        if point is None and start.index:
-            damage.append(f"what the entries up to {start.index} have done is lost: only the image had it")
-            point = FlushPoint(AppliedPoint(start.index, start.term, 0, start.conf), Keyspace().meta())
-        elif point is not None:
-            reader = stack.enter_context(old.image(FIRST_SHARD_GROUP))
-        applied = AppliedPoint() if point is None else point.applied
-        entries = {}
-        for group in sorted({*states, CONFIG_GROUP, FIRST_SHARD_GROUP}):
-            state = states.get(group, GroupState(group, None, SnapshotMeta(), Index(0)))
+        is_log_whole = not (damage or refusal)
+        config = states[CONFIG_GROUP]
+        changes = list(_with_founding(identity, _filled(log, config, config.start)))
+        found.entries[CONFIG_GROUP] = _copy_log(changes, config, config.start, store, found.lost_entries)
+        table = _table(changes)
+        shards: dict[GroupId, Remains] = {}
+        for group in groups:
+            state, point = states[group], _point(old, group, damage)
             base = state.start
-            if group == FIRST_SHARD_GROUP and applied.index > base.index:
-                base = SnapshotMeta(applied.index, applied.term, applied.conf)
-            entries[group] = _copy_log(log, state, base, store, lost_entries)
-        keys = 0
-        if point is not None:
-            storage = DiskShardStorage(image, store, FIRST_SHARD_GROUP)
-            keys = _copy_image(reader, storage, point, lost_keys)
+            if point is not None and point.applied.index > base.index:
+                base = SnapshotMeta(point.applied.index, point.applied.term, point.applied.conf)
+            found.entries[group] = _copy_log(_filled(log, state, base), state, base, store, found.lost_entries)
+            has_lost_image = point is None and base.index > 0
+            if has_lost_image:
+                damage.append(
+                    f"shard {group}: what the entries up to {base.index} have done is lost: only the image had it"
+                )
+                empty = Keyspace()
+                if len(groups) > 1:
+                    empty.ownership = told_ownership(table, group, is_log_whole=is_log_whole and not found.lost_entries)
+                point = FlushPoint(AppliedPoint(base.index, base.term, 0, base.conf), empty.meta())
+            image = found.images[group] = _keep_image(None if has_lost_image else old, directory, store, group, point)
+            shards[group] = Remains(image.keyspace.ownership, has_lost_image, _filled(log, state, base))
+        if len(groups) > 1:
+            if damage or found.lost_entries:
+                require_known_owners(table, shards)
+            _have_settled(identity, store)
         store.sync()
     _check(new)
-    if not (damage or lost_entries) and (reason := _refusal(old.path / "log")):
-        damage.append(f"{reason}: the image has what that did, so nothing of it is lost")
-    keyspace = Keyspace().meta() if point is None else point.keyspace
-    return Found(damage, keys, applied.index, lost_keys, entries, lost_entries, keyspace)
+    if refusal and len(groups) > 1:
+        damage.append(f"{refusal}: if a group had more entries behind the last one that is kept, they are lost")
+    elif refusal and not (damage or found.lost_entries):
+        damage.append(f"{refusal}: the image has what that did, so nothing of it is lost")
+    return found
+
+
+def _proposed(identity: NodeIdentity, change: Change) -> bytes:
+    return encode_proposal(Proposal(NodeId(identity.node_id), secrets.randbits(63), change))
+
+
+def _founding(identity: NodeIdentity) -> bytes:
+    """The entry that founds the config table as the directory knows it. It does nothing to a table that is founded."""
+    nodes = {NodeId(identity.node_id): NodeRecord("")}
+    return _proposed(identity, Founding(nodes, identity.first_shards or identity.shards, identity.replicas))
+
+
+def _with_founding(identity: NodeIdentity, entries: Iterable[Filled]) -> Iterator[Filled]:
+    """The config group's entries. Any lost one may have founded the table, which all later changes need."""
+    for entry, hole in entries:
+        yield (entry if hole is None else Entry(entry.index, entry.term, EntryKind.NORMAL, _founding(identity))), hole
+
+
+def _table(changes: Iterable[Filled]) -> Table:
+    """The config table at the end of its log."""
+    table = Table()
+    for entry, _ in changes:
+        if entry.kind is EntryKind.NORMAL:
+            table = table_after(table, entry)
+    return table
+
+
+def _have_settled(identity: NodeIdentity, store: LogStore) -> None:
+    """End the config group's log so that the node settles who owns which slots before it serves any."""
+    log = store.group(CONFIG_GROUP)
+    term, last = Term(log.hard_state.term + 1), log.last_index()
+    data = _founding(identity), _proposed(identity, Survive(NodeId(identity.node_id)))
+    entries = [Entry(Index(last + number), term, EntryKind.NORMAL, each) for number, each in enumerate(data, 1)]
+    store.write([GroupUpdate(CONFIG_GROUP, HardState(term, NO_NODE, entries[-1].index), entries)])
+
+
+def _keep_image(
+    old: StoppedDirectory | None, new: DataDirectory, store: LogStore, group: GroupId, point: FlushPoint | None
+) -> KeptImage:
+    """Make a shard's new image, as of `point`; it is empty without an `old` directory to read it from."""
+    if point is None:
+        return KeptImage(0, Index(0), [], Keyspace().meta())
+    lost: list[LostKeys] = []
+    with ExitStack() as stack:
+        reader = None if old is None else stack.enter_context(old.image(group))
+        image = stack.enter_context(closing(Image(new.image_path(group))))
+        keys = _copy_image(reader, DiskShardStorage(image, store, group), point, lost)
+    return KeptImage(keys, point.applied.index, lost, point.keyspace)
 
 
 def _refusal(log: Path) -> str:
@@ -187,7 +265,7 @@ def _copy_image(reader: ImageReader | None, storage: DiskShardStorage, point: Fl
 
 
 def _copy_log(
-    log: LogReader, state: GroupState, base: SnapshotMeta, store: LogStore, lost: list[tuple[GroupId, Hole]]
+    entries: Iterable[Filled], state: GroupState, base: SnapshotMeta, store: LogStore, lost: list[tuple[GroupId, Hole]]
 ) -> tuple[int, Index]:
     """Begin a group's log behind `base` with what can be read of the old one; how many entries there are, and the last
     one."""
@@ -196,7 +274,7 @@ def _copy_log(
     kept = size = 0
     batch: list[Entry] = []
     last = base.index
-    for entry, hole in _filled(log, state, base):
+    for entry, hole in entries:
         if hole is not None and (not lost or lost[-1] != (group, hole)):
             lost.append((group, hole))
         kept += hole is None
@@ -213,7 +291,7 @@ def _copy_log(
     return kept, last
 
 
-def _filled(log: LogReader, state: GroupState, base: SnapshotMeta) -> Iterator[tuple[Entry, Hole | None]]:
+def _filled(log: LogReader, state: GroupState, base: SnapshotMeta) -> Iterator[Filled]:
     """The entries behind `base`; for each that cannot be read, one that does nothing, and the hole that it is in."""
     for found in log.entries(state, Index(base.index + 1), Index(LAST_NUMBER)):
         if isinstance(found, Entry):
@@ -227,11 +305,11 @@ def _filled(log: LogReader, state: GroupState, base: SnapshotMeta) -> Iterator[t
 
 
 def _check(path: Path) -> None:
-    """See that a node finds the log and the image whole and in step. Raises StorageError."""
+    """See that a node finds the log and the images whole and in step. Raises StorageError."""
     with ExitStack() as stack:
         directory = stack.enter_context(DataDirectory(path))
         store = LogStore(directory.log_path)
         stack.callback(store.close)
-        image = Image(directory.image_path(FIRST_SHARD_GROUP))
-        stack.callback(image.close)
-        DiskShardStorage(image, store, FIRST_SHARD_GROUP).load()
+        for group in shard_groups(directory.identity):
+            with closing(Image(directory.image_path(group))) as image:
+                DiskShardStorage(image, store, group).load()

@@ -74,7 +74,7 @@ def restore(path: Path, conf: ConfState, config: Sequence[Entry], shards: Sequen
     founders: dict[GroupId, ConfState] = {}
     for entry in config:
         if entry.kind is EntryKind.NORMAL:
-            table = _after(table, entry)
+            table = table_after(table, entry)
             founders = {group: ConfState(voters=each.replicas) for group, each in table.shards.items()} | founders
     identity = NodeIdentity(
         FORMAT, table.last_node + 1, secrets.token_hex(20), incarnation=new_incarnation(), recovering=True,
@@ -115,7 +115,8 @@ def _copied(directory: DataDirectory, group: GroupId) -> SnapshotMeta:
     return SnapshotMeta(applied.index, applied.term, applied.conf)
 
 
-def _after(table: Table, entry: Entry) -> Table:
+def table_after(table: Table, entry: Entry) -> Table:
+    """The config table after an entry that has a proposal. Raises DamagedDataError."""
     try:
         return table.after(decode_proposal(entry.data).change)
     except RefusedError:

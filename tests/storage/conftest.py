@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import shutil
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -14,20 +15,22 @@ from typing import Any
 import hiredis
 import pytest
 
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, NodeId
+from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node import turns
 from redraft.node.composition import Stored, add_groups, begin_to_serve, new_node
 from redraft.node.families.all import TABLE
 from redraft.node.flusher import Phase
 from redraft.node.replica import Persist
-from redraft.server.shard_storage import DiskShardStorage
+from redraft.raft.messages import ConfState
+from redraft.server.shard_storage import DiskShardStorage, new_shard, shard_groups
 from redraft.settings import Settings
 from redraft.storage import image as images
 from redraft.storage import synced
 from redraft.storage.directory import DataDirectory
 from redraft.storage.image import NEW_FILE, Image
 from redraft.storage.log_store import GroupUpdate, LogStore
+from redraft.storage.open_images import OpenImages
 from redraft.values import codec
 from support.databases import by_number
 
@@ -98,13 +101,19 @@ class ShardNode:
         loaded = self.storage.load()
         self.loaded_index = loaded[1].index
         self.node = new_node(self.settings, clock, rng, TABLE)
-        logs = {group: self.store.group(group) for group in (CONFIG_GROUP, FIRST_SHARD_GROUP)}
+        shards, images = {FIRST_SHARD_GROUP: Stored(loaded, self.storage)}, [self.image]
+        for group in shard_groups(self.directory.identity)[1:]:
+            images.append(Image(self.directory.image_path(group)))
+            shards[group] = self._stored(DiskShardStorage(images[-1], self.store, group))
+        logs = {group: self.store.group(group) for group in (CONFIG_GROUP, *shards)}
         self.node.memory.read(self.directory.lives(), None)
-        add_groups(self.node, NodeId(1), logs, {FIRST_SHARD_GROUP: Stored(loaded, self.storage)})
+        first_shards = self.directory.identity.first_shards
+        add_groups(self.node, NodeId(1), logs, shards, open_shard=self._add_shard, first_shards=first_shards)
         self.shard = self.node.shard
         assert not self.node.drive_raft()
         self.store.open_for_writing()
-        self.image.open_for_writing()
+        for image in images:
+            image.open_for_writing()
         begin_to_serve(self.node, self._write)
         self.node.memory.keep_lives = self.directory.keep_lives
         self.store.survive_damage(self.node.log_repair)
@@ -112,6 +121,14 @@ class ShardNode:
         self.answered = 0
         """Replies that the client has."""
         self._reader = hiredis.Reader(replyError=str)
+
+    def _stored(self, storage: DiskShardStorage) -> Stored:
+        self._closers.insert(0, storage.image.close)
+        return Stored(storage.load(), storage)
+
+    def _add_shard(self, group: GroupId, conf: ConfState) -> tuple[Any, Stored]:
+        storage = new_shard(self.directory, self.store, group, conf, OpenImages(threading.RLock()))
+        return self.store.group(group), self._stored(storage)
 
     def execute(self, *commands: list[bytes]) -> None:
         """Receive commands; they are executed in the next tick."""
