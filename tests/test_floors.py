@@ -37,7 +37,7 @@ ONLY_IN = {
     "select": {"cli", "server"},
     "threading": {"cli", "server"},
     "hiredis": {"resp", "shard"},
-    "anycrc": {"rdb"},
+    "anycrc": {"rdb", "storage"},
     "lupa": {"scripting"},
     "starlette": {"http", "server"},
     "hypercorn": {"server"},

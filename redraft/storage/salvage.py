@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 from rocksdict import Rdict, ReadOptions
 
 from redraft.errors import DamagedDataError, StorageError
+from redraft.storage.broken_records import spoil_broken_records
 from redraft.storage.image_reader import ImageReader
 from redraft.storage.image_records import FIRST_PART, whole_record
 from redraft.storage.log_reader import LogReader
@@ -40,20 +41,30 @@ class LostKeys(NamedTuple):
 
 def open_log(path: Path, scratch: Path) -> tuple[LogReader, str]:
     """A log store, as far as it can be read, and what is wrong with it as a whole, or nothing. Where it cannot be
-    opened a copy in `scratch` is put in order by RocksDB first. Raises StorageError, DamagedDataError."""
+    opened a copy in `scratch` is read without its broken records, or else put in order by RocksDB first, which drops
+    all behind the damage. Raises StorageError, DamagedDataError."""
     try:
         return LogReader(path, past_damage=True), ""
     except DamagedDataError as error:
-        reason = str(error)
+        reason = f"{error}; if more was written behind the last entry that is kept, it is lost"
     with translated(f"copying the log {path}"):
         shutil.copytree(path, scratch)
+        for file in scratch.glob("*.log"):
+            spoil_broken_records(file)
+    try:
+        return LogReader(scratch, past_damage=True), reason
+    except DamagedDataError:
+        return _put_in_order(path, scratch), reason
+
+
+def _put_in_order(path: Path, scratch: Path) -> LogReader:
+    with translated(f"putting a copy of the log {path} in order"):
         for name in FILES:
             (scratch / name).unlink(missing_ok=True)
-    with translated(f"putting a copy of the log {path} in order"):
         Rdict.repair(str(scratch), base_options())
     reader = LogReader(scratch, past_damage=True)
     reader.damage.clear()
-    return reader, f"{reason}; if more was written behind the last entry that is kept, it is lost"
+    return reader
 
 
 def readable(image: ImageReader) -> Iterator[tuple[bytes, bytes] | LostKeys]:

@@ -269,3 +269,20 @@ def test_a_directory_that_cannot_be_replaced_stays_where_it_is(
     status, said = repair(directory, "--yes")
     assert (status, "Device or resource busy" in said) == (1, True)
     assert everything(directory) == before
+
+
+def test_a_flipped_bit_within_an_entry_of_several_blocks_does_not_cost_all_later_ones(
+    repair: Callable[..., Any], open_node: Callable[..., Any], tmp_path: Path
+) -> None:
+    node = open_node(tmp_path / "running")
+    for key in (b"a", b"b", b"c", b"d"):
+        node.call(b"SET", key, key * 100_000)
+    shutil.copytree(tmp_path / "running", tmp_path / "data")
+    (path,) = [path for path in (tmp_path / "data" / "log").glob("*.log") if path.stat().st_size]
+    data = bytearray(path.read_bytes())
+    data[data.index(b"b" * 100) + 50_000] ^= 1
+    path.write_bytes(data)
+    status, said = repair(tmp_path / "data", "--yes")
+    assert status == 0, said
+    assert sorted(open_node(tmp_path / "data").call(b"KEYS", b"*")) == [b"a", b"c", b"d"]
+    assert "lost: group 1's entry " in said
