@@ -211,11 +211,11 @@ class WatchedShard(Shard):
             invariants.applied(self._machine, self.group, committed)
         return outcomes
 
-    def add_write(self, owner: Any, command: Command, argv: list[bytes], database: int) -> Batch:
-        """Put a write into the open batch."""
+    def add_writes(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, packed: bytes) -> Batch:
+        """Put a run of writes into the open batch. The words of moves come this way, one at a time."""
         if command.internal and command.level == MOVES:
-            self._machine.cluster.watch_move(argv[1], int(argv[2]), is_logged=True)
-        return super().add_write(owner, command, argv, database)
+            self._machine.cluster.watch_move(argvs[0][1], int(argvs[0][2]), is_logged=True)
+        return super().add_writes(owner, command, argvs, database, packed)
 
     def clear(self) -> None:
         """Let go of everything."""
