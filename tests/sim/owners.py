@@ -3,7 +3,7 @@
 Of each shard the state as of its last entry that anybody has applied counts. No slot is in two of these states: a shard
 owns slots only once the other one has lost them, and takes them back only once the other has declined. And what clients
 write stands in a log only where the slot is that shard's: before its seal, or behind the word that makes it the owner.
-Nobody waits there for keys of slots that are gone.
+No command waits there that names a key of slots that are gone: a later entry would have it change that key.
 """
 
 from __future__ import annotations
@@ -46,8 +46,8 @@ class Owners:
                 if other != group and not slots.isdisjoint(now):
                     return f"shards {other} and {group} both own slot {min(slots & now)}"
             for waiter in shard.keyspace.waiters.replicated():
-                if any(key_slot(key) not in now for key in waiter.keys):
-                    return f"{waiter.argv[0]!r} waits for keys of a slot that shard {group} does not own"
+                if lost := _keys_outside(machine.node.table, waiter.argv, now):
+                    return f"{waiter.argv[0]!r} waits with {lost[0]!r}, whose slot shard {group} does not own"
         if shard.keyspace.ownership is None or entry.index != index + 1 or entry.kind is not EntryKind.NORMAL:
             return ""
         return _written_elsewhere(machine.node.table, entry, before, now)
@@ -62,15 +62,18 @@ def _written_elsewhere(table: CommandTable, entry: Entry, before: frozenset[int]
             if argv[1] in CHANGES:
                 left -= 1
                 owned = before | now if left else now  # which of several has changed what is not looked at
-        elif argv[0] not in (b"MULTI", b"EXEC"):
-            try:
-                command = table.lookup_logged(argv)
-                lost = [argv[each] for each in command.key_positions(argv) if key_slot(argv[each]) not in owned]
-            except CommandError:
-                continue
-            if lost:
-                return f"{command.name} of {lost[0]!r} stands in the log of a shard that does not own its slot"
+        elif argv[0] not in (b"MULTI", b"EXEC") and (lost := _keys_outside(table, argv, owned)):
+            return f"{argv[0]!r} of {lost[0]!r} stands in the log of a shard that does not own its slot"
     return ""
+
+
+def _keys_outside(table: CommandTable, argv: list[bytes], slots: frozenset[int]) -> list[bytes]:
+    """The keys of a logged command that lie in other slots than these."""
+    try:
+        positions = table.lookup_logged(argv).key_positions(argv)
+    except CommandError:
+        return []  # it is executed only to be refused
+    return [argv[each] for each in positions if key_slot(argv[each]) not in slots]
 
 
 def slots_of(machine: Machine, shard: Shard) -> frozenset[int]:
