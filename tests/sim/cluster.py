@@ -99,8 +99,8 @@ class Cluster:
         self.on_move: list[Callable[[bytes, int, bool], None]] = []
         """They hear of each word of a move of slots: which it is, of which move, and whether it is about to be logged,
         or only said to whoever leads the shard."""
-        self.on_each_move: Callable[[bytes, int, bool], None] = lambda *_: None
-        """Hears the same, all the time."""
+        self.on_each_move: list[Callable[[bytes, int, bool], None]] = []
+        """They hear the same, all the time."""
         self.lagging: tuple[GroupId, NodeId] | None = None
         """The replica to which all entries are lost for now (`sim.lagging`)."""
         self.leaps: list[Leap] = []
@@ -220,7 +220,7 @@ class Cluster:
 
     def watch_move(self, word: bytes, number: int, *, is_logged: bool) -> None:
         """A move of slots says a word."""
-        for hear in [*self.on_move, self.on_each_move]:
+        for hear in [*self.on_move, *self.on_each_move]:
             hear(word, number, is_logged)
 
     def tell(self, machine: Machine | None, text: str) -> None:

@@ -16,6 +16,8 @@ from sim.events import MS, SECOND
 from support.processes import ReplyError
 
 if TYPE_CHECKING:
+    from random import Random
+
     from redraft.ids import GroupId
     from sim.cluster import Cluster
 
@@ -39,7 +41,7 @@ class Hoards:
 
     def start(self) -> None:
         """Begin."""
-        self._cluster.on_each_move = self._hear
+        self._cluster.on_each_move.append(self._hear)
         self._look(None)
 
     def stop(self) -> None:
@@ -74,7 +76,7 @@ class Hoards:
         slots = in_ranges(move.slots)
         keys = [key for key in self._keys if key_slot(key.encode()) in slots]
         if word == b"RECEIVE" and len(keys) < FEW:
-            keys = [self._name_in(slots)]
+            keys = [name_in("hoard", slots, self._random)]
             self._keys = [*self._keys[1 - MOST :], *keys]
         if word == b"SEAL":
             for _ in range(3):
@@ -83,12 +85,6 @@ class Hoards:
         elif keys and self._random.random() < 0.5:
             fields = [word for number in range(FIELDS) for word in (f"field {number}", self._random.random())]
             self._ask("HSET", self._random.choice(keys), *fields)
-
-    def _name_in(self, slots: Collection[int]) -> str:
-        name = ""
-        while not name or key_slot(name.encode()) not in slots:
-            name = f"hoard:{self._random.randrange(10**9)}"
-        return name
 
     def _evict(self, what: tuple[GroupId, list[str]]) -> None:
         """The leader of a shard makes room by one of these keys."""
@@ -109,3 +105,11 @@ class Hoards:
         cluster.changed(machine)
         machine.wake()
         self.evicted += 1
+
+
+def name_in(prefix: str, slots: Collection[int], random: Random) -> str:
+    """A new key in one of these slots."""
+    name = ""
+    while not name or key_slot(name.encode()) not in slots:
+        name = f"{prefix}:{random.randrange(10**9)}"
+    return name

@@ -49,6 +49,12 @@ OF_MOVES = (
         ("node/move_carrier.py", "        for part in self._parts(self._take_changes()):\n            last +=",
          "        for part in ():\n            last +="),
     ), shards=3, only="move"),
+    Mutation("wait-outlives-destination", "a BLMOVE goes on waiting when the slot of its destination has left", (
+        ("node/move_carrier.py", "        self._side.blocking.end_parted(self._slots)\n", ""),
+    ), shards=3, only="move"),
+    Mutation("watch-renews-guests-map", "behind a WATCH that has waited, a guest's writes do not follow their keys", (
+        ("node/switch.py", "if is_bound or session.watched", "if session.watched"),
+    ), shards=3, only="move"),
     Mutation("map-before-membership", "a node that has become a member of a shard routes as if it were none", (
         ("node/replica.py", " or shard.applied.conf is not self._conf:", ":"),
     ), shards=3, copies=3, only="move change_members flush lagging_replica"),

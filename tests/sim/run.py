@@ -27,6 +27,7 @@ from sim.log_chaos import LogChaos, LostEntriesChaos
 from sim.long_scripts import LongScripts
 from sim.occasions import Occasions
 from sim.operators import Operators
+from sim.relays import Relays
 from sim.replica_chaos import ReplicaChaos
 from sim.silences import Silences
 from sim.slot_chaos import SlotChaos
@@ -47,6 +48,8 @@ FILLING = 0.2
 """In how many runs disks are nearly full, now and then."""
 MOVING = 0.85
 """In how many runs of several shards slots are moved."""
+RELAYING = 0.8
+"""In how many runs whose slots move clients hand elements from slot to slot."""
 DIVIDING = 0.1
 """In how many runs of one shard it is divided."""
 
@@ -128,7 +131,9 @@ class Run:
             rare_flushes=random.choice((0.0, 0.0, 0.5)), small_pieces=random.random() < 0.4,
             shards=shards, copies=copies,
         )  # fmt: skip
-        self.moves: list[ReplicaChaos | SlotChaos | Hoards | FullDisks] = [ReplicaChaos(self.cluster)] if copies else []
+        self.moves: list[ReplicaChaos | SlotChaos | Hoards | Relays | FullDisks] = []
+        if copies:
+            self.moves.append(ReplicaChaos(self.cluster))
         if Random(f"{seed}/slots").random() < (MOVING if shards > 1 else DIVIDING):
             self.moves += [SlotChaos(self.cluster), Hoards(self.cluster)]
         if Random(f"{seed}/filling").random() < FILLING:
@@ -148,6 +153,10 @@ class Run:
             # They go by what they have written.
             self.streams.clear()
             self.clients.others.clear()
+        elif self.cluster.moves_slots and not beyond_disks and Random(f"{seed}/relaying").random() < RELAYING:
+            relays = Relays(self.clients)
+            self.moves.append(relays)
+            self.clients.others.append(relays)
         self.expiry = Expiry(self.cluster)
         self.silences = Silences(self.clients) if Random(f"{seed}/silences").random() < SILENT else None
         self.choirs = Choirs(self.clients) if Random(f"{seed}/choirs").random() < SINGING else None
