@@ -55,6 +55,9 @@ OF_MOVES = (
     Mutation("watch-renews-guests-map", "behind a WATCH that has waited, a guest's writes do not follow their keys", (
         ("node/switch.py", "if is_bound or session.watched", "if session.watched"),
     ), shards=3, only="move"),
+    Mutation("guests-pop-follows-key", "a guest's pop waits in another shard than the one whose log its node reads", (
+        ("node/switch.py", "if session.wait_token and self._node", "if False and self._node"),
+    ), shards=3, only="move"),
     Mutation("map-before-membership", "a node that has become a member of a shard routes as if it were none", (
         ("node/replica.py", " or shard.applied.conf is not self._conf:", ":"),
     ), shards=3, copies=3, only="move change_members flush lagging_replica"),
