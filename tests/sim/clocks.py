@@ -67,6 +67,11 @@ class SimClock:
         """Work takes so long."""
         self._spent_ns += work_ns
 
+    @property
+    def spent_ns(self) -> int:
+        """By how much the clock is ahead within the present event."""
+        return self._spent_ns
+
     def take_spent(self) -> int:
         """How long the work of this event took; true time is to catch up."""
         spent_ns, self._spent_ns = self._spent_ns, 0

@@ -698,7 +698,10 @@ class Machine:
         node = self.node
         node.end_tick(idle=not self._had_input)
         self._send_frames()
-        node.liveness.on_progress()
+        if self.clock.spent_ns:  # the pulse must not see progress that lies in the future
+            self.events.after(self.clock.spent_ns, self._tell_progress, self.life)
+        else:
+            node.liveness.on_progress()
         self._send_replies()
         while (job := node.jobs.take()) is not None:
             self._jobs[id(job)] = (job, False)
@@ -724,6 +727,10 @@ class Machine:
         if deadline_ns is not None and deadline_ns != self._timer_ns:
             self._timer_ns = deadline_ns
             self.events.at(self.clock.true_ns(deadline_ns), self._timer, self.life)
+
+    def _tell_progress(self, life: int) -> None:
+        if life == self.life and not self.paused:
+            self.node.liveness.on_progress()
 
     def _background(self, life: int) -> None:
         if life == self.life:

@@ -225,3 +225,22 @@ def test_a_leader_keeps_its_lead_while_all_followers_that_are_there_pass_huge_va
     group.cluster.run(3 * SECOND)
     assert group.leads_still()
     assert group.replies == [b"OK"] * senders
+
+
+def test_a_leader_that_is_held_up_at_the_end_of_its_tick_keeps_its_lead(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The simulator told the pulse of the tick's end at once, though that lay five seconds in the future."""
+    group = Group()
+    node, spent = group.leader.node, [5 * SECOND]
+    end_tick = node.end_tick
+
+    def slow_end(*, idle: bool) -> None:
+        end_tick(idle=idle)
+        group.leader.clock.spend(spent.pop() if spent else 0)
+
+    group.ask_all()
+    group.cluster.run(5 * MS)
+    monkeypatch.setattr(node, "end_tick", slow_end)
+    group.ask_all()
+    group.cluster.run(7 * SECOND)
+    assert not spent
+    assert group.leads_still()
