@@ -19,7 +19,7 @@ from redraft.node.unproposed import begin_again
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import EntryKind, SnapshotMeta
 from redraft.raft.ready import Ready
-from redraft.resp.encoder import ENCODED_OK, encode_all
+from redraft.resp.encoder import ENCODED_OK, encode, encode_all
 from redraft.resp.reply import OK
 from redraft.shard.shard import Outcome, Shard
 
@@ -317,6 +317,8 @@ class Replica:
                 for segment, count in takers:
                     if type(segment) is Taker:
                         node.blocking.on_reply(segment, answers[position])
+                    elif segment is not None and count == 1:
+                        segment.parts.append(encode(answers[position], segment.session.protocol))
                     elif segment is not None:
                         protocol = segment.session.protocol
                         segment.parts.append(encode_all(answers[position : position + count], protocol))

@@ -45,7 +45,7 @@ SINGLE_ARGUMENTS = 31
 and the checks behind it take, and is right whenever the same bytes come out."""
 _COUNTS = {b"*%d" % count: count for count in range(1, SINGLE_ARGUMENTS + 1)}
 _SIZES = [b"$%d" % size for size in range(SINGLE_BYTES + 1)]
-"""The header of an argument, by its size. For two or three arguments, comparing is twice as fast as packing."""
+"""The header of an argument, by its size. For two to four arguments, comparing is twice as fast as packing."""
 LETS_IN = (b"AUTH", b"HELLO")
 """Commands after which a client may be authenticated."""
 _NOTHING = object()
@@ -161,19 +161,22 @@ class RequestParser:
         before are returned."""
         if self._clear and len(data) <= self._single_bytes and data.rfind(b"*") == 0:
             # One small command, as a client without pipelining sends it.
-            parts = data.split(b"\r\n")
-            if len(parts) == 6:
-                count, size0, name, size1, key, rest = parts
-                if count == b"*2" and size0 == _SIZES[len(name)] and size1 == _SIZES[len(key)] and not rest:
-                    self.packed = data
-                    return [[name, key]]
-            elif len(parts) == 8:
-                count, size0, name, size1, key, size2, value, rest = parts
-                has_sizes = size0 == _SIZES[len(name)] and size1 == _SIZES[len(key)] and size2 == _SIZES[len(value)]
-                if count == b"*3" and has_sizes and not rest:
-                    self.packed = data
-                    return [[name, key, value]]
-            elif _COUNTS.get(parts[0]) == len(command := parts[2::2]) and _pack(tuple(command)) == data:
+            sizes = _SIZES
+            match data.split(b"\r\n"):
+                case [b"*2", a, name, b, key, b""]:
+                    command = [name, key]
+                    is_whole = a == sizes[len(name)] and b == sizes[len(key)]
+                case [b"*3", a, name, b, key, c, value, b""]:
+                    command = [name, key, value]
+                    is_whole = a == sizes[len(name)] and b == sizes[len(key)] and c == sizes[len(value)]
+                case [b"*4", a, name, b, key, c, field, d, value, b""]:
+                    command = [name, key, field, value]
+                    is_whole = a == sizes[len(name)] and b == sizes[len(key)] and c == sizes[len(field)]
+                    is_whole = is_whole and d == sizes[len(value)]
+                case parts:
+                    command = parts[2::2]
+                    is_whole = _COUNTS.get(parts[0]) == len(command) and _pack(tuple(command)) == data
+            if is_whole:
                 self.packed = data
                 return [command]
         self.packed = None

@@ -59,8 +59,9 @@ LAST_POLL_SECONDS = 0.001
 """How often a server that stops looks whether its last fsync has ended, and whether sockets take more."""
 LAST_WORD_SECONDS = 1
 """How long a server that stops goes on sending replies that sockets have not taken yet."""
-GATHER_NS = 1_000_000
-"""How long a tick with writes goes on looking for ready sockets before its fsync, as long as there are any."""
+GATHER_NS = 2_500_000
+"""How long a tick with writes goes on looking for ready sockets before its fsync, as long as there are any. Fifty
+pipelines take more than a millisecond to read, and those that are left out cost an fsync of their own."""
 EXPECT_NS = 3_000_000
 """As `GATHER_NS`, where the writes go to other nodes, and the clients that were just answered may send more.
 (PostgreSQL's commit_delay is the same bet.)"""

@@ -128,7 +128,7 @@ def test_pipelines_with_a_few_bytes_changed(data: bytes, cuts: list[int], authen
 
 
 def test_a_lone_command_with_any_one_byte_changed() -> None:
-    for whole in (packed([b"GET", b"key"]), packed([b"SET", b"k", b"v"])):
+    for whole in (packed([b"GET", b"key"]), packed([b"SET", b"k", b"v"]), packed([b"HSET", b"k", b"f", b"v"])):
         for at, byte, gone in product(range(len(whole) + 1), (b"", b"1", b"x", b"$", b"\r", b"\n"), (0, 1)):
             assert_agreement(whole[:at] + byte + whole[at + gone :], [], authenticated=True)
 
