@@ -14,7 +14,7 @@ keys begin with their slots (`keyspace.image_keys`). Level 9 has shards that are
 Level 10 has slots that move from shard to shard (`cluster.slot_moves`). Level 11 has recoveries that put in order which
 shard owns which slots (`node.settling`), and shards that rest (`node.resting`). Level 12 has RESTORE-ASKING, and large
 values that move in portions (`node.move_parts`). A node that knows level 13 is told the members' incarnations when it
-joins (`node.membership`).
+joins (`node.membership`). Level 14 has checksums in the entries of each node's log (`storage.log_records`).
 """
 
 FIRST = 1
@@ -33,5 +33,6 @@ RESTING = 11
 ASKING = 12
 PORTIONS = 12
 INCARNATIONS = 13
-NEWEST = 13
+LOG_CHECKSUMS = 14
+NEWEST = 14
 """What this version knows."""

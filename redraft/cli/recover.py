@@ -82,7 +82,7 @@ def _recover(path: Path, *, yes: bool) -> int:
     """Make a node a cluster of its own. Raises UserError, StorageError."""
     with ExitStack() as stack:
         directory = stack.enter_context(DataDirectory(path))
-        store = LogStore(directory.log_path)
+        store = LogStore.of(directory)
         stack.callback(store.close)
         images = [open_shard(directory, store, group).image for group in shard_groups(directory.identity)]
         for image in images:

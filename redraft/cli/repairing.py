@@ -139,7 +139,7 @@ def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> Found:
         for name in OTHER_FILES:
             if (old.path / name).exists():
                 shutil.copyfile(old.path / name, new / name)
-        store = stack.enter_context(closing(LogStore(directory.log_path)))
+        store = stack.enter_context(closing(LogStore.of(directory)))
         states = {group: GroupState(group, None, SnapshotMeta(), Index(0)) for group in (CONFIG_GROUP, *groups)}
         states |= {state.group: state for state in log.groups() if state.group in states}
         damage += [reason] if reason else []
@@ -308,7 +308,7 @@ def _check(path: Path) -> None:
     """See that a node finds the log and the images whole and in step. Raises StorageError."""
     with ExitStack() as stack:
         directory = stack.enter_context(DataDirectory(path))
-        store = LogStore(directory.log_path)
+        store = LogStore.of(directory)
         stack.callback(store.close)
         for group in shard_groups(directory.identity):
             with closing(Image(directory.image_path(group))) as image:

@@ -36,6 +36,7 @@ from redraft.clock import SystemClock
 from redraft.cluster.placement import first_members
 from redraft.errors import DAMAGE_ADVICE, OLD_COPY, DamagedDataError, OldCopyError, RedraftError, UserError
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId
+from redraft.levels import LOG_CHECKSUMS
 from redraft.node.calling import RemovedError
 from redraft.node.composition import Stored, add_groups, begin_to_serve, flush_at_stop, new_node
 from redraft.node.families.all import TABLE
@@ -99,6 +100,7 @@ class App:
         self._process: SystemProcess
         self._migrations: Migrations
         self._promises: PromisesFile
+        self._maybe_raise_format: Callable[[], None]
         self._storages: dict[GroupId, DiskShardStorage]
 
     def run(self) -> int:
@@ -123,7 +125,7 @@ class App:
             settings, members, settings.announce_address or bound, certificates, listeners
         ) as directory:
             address = settings.announce_address or members.get(NodeId(directory.identity.node_id)) or bound
-            store = LogStore(directory.log_path)
+            store = LogStore.of(directory)
             storages = {
                 group: open_shard(directory, store, group, opened) for group in shard_groups(directory.identity)
             }
@@ -131,6 +133,7 @@ class App:
             reactor = None
             try:
                 node = self._open_node(directory, members, address, store, storages, opened, persistence)
+                self._maybe_raise_format = partial(maybe_raise_format, node, directory, store)
                 reactor = Reactor(node, persistence, listeners, certificates)
                 garbage.take_over()
                 trio.run(self._serve, node, reactor, persistence, http)
@@ -324,6 +327,7 @@ class App:
             rounds += 1
             supervisor.tell("STOPPING=1" if reactor.stopping else "WATCHDOG=1")
             reactor.close_idle()
+            self._maybe_raise_format()
             if node.members.was_removed() and node.shutdown_requested is None:
                 log.warning("this node was removed from the cluster: it stops")
                 node.shutdown_requested = ShutdownRequest(flush=True, session=None)
@@ -360,6 +364,13 @@ def _end_scripts(node: Node, tell: Handler, number: int, frame: FrameType | None
     end."""
     node.busy.stop()
     tell(number, frame)
+
+
+def maybe_raise_format(node: Node, directory: DataDirectory, store: LogStore) -> None:
+    """Take up the newest format once the cluster has no way back to an older version. Raises StorageError."""
+    if not directory.has_log_checksums and node.config.table.level >= LOG_CHECKSUMS:
+        directory.raise_format()
+        store.begin_checksums()
 
 
 def _group_log(store: LogStore, group: GroupId, identity: NodeIdentity) -> GroupLog:

@@ -86,7 +86,7 @@ def restore(path: Path, conf: ConfState, config: Sequence[Entry], shards: Sequen
         for shard in shards:
             if shard.files:
                 _copy(shard.files, directory.image_path(shard.group))
-        store = LogStore(directory.log_path)
+        store = LogStore.of(directory)
         stack.callback(store.close)
         store.restore(CONFIG_GROUP, SnapshotMeta(conf=conf))
         _write(store, CONFIG_GROUP, config)

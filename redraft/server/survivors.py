@@ -70,7 +70,7 @@ def opened(path: Path) -> Iterator[Remains]:
     """A stopped node's directory. Raises UserError, StorageError, DamagedDataError."""
     directory = DataDirectory(path)
     try:
-        store, images = LogStore(directory.log_path), dict[GroupId, Image]()
+        store, images = LogStore.of(directory), dict[GroupId, Image]()
         try:
             for group in shard_groups(directory.identity):
                 images[group] = open_shard(directory, store, group).image

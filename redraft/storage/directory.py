@@ -32,7 +32,8 @@ from redraft.errors import DamagedDataError, DirectoryInUseError, StorageError
 from redraft.ids import GroupId, NodeId
 from redraft.storage.locked import LockedDirectory
 
-FORMAT = 1
+FORMAT = 2
+"""Format 1 differs only in that the entries of its log have no checksums."""
 STATX_BTIME = 0x800
 """The flag of statx (linux/stat.h) that asks for a file's birth time, and says that the answer has it."""
 AT_FDCWD = -100
@@ -158,6 +159,16 @@ class DataDirectory(LockedDirectory):
     def log_path(self) -> Path:
         """Where the logs are."""
         return self.path / "log"
+
+    @property
+    def has_log_checksums(self) -> bool:
+        """Whether the directory's format lets entries of the log have checksums."""
+        return self.identity.format > 1
+
+    def raise_format(self) -> None:
+        """Declare the directory to be of this version's format, durably; older versions refuse it from then on. Raises
+        StorageError."""
+        self.become(msgspec.structs.replace(self.identity, format=FORMAT))
 
     def image_path(self, group: GroupId) -> Path:
         """Where a shard's image is."""

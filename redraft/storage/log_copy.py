@@ -22,7 +22,7 @@ from redraft.raft.log import Gap
 from redraft.raft.messages import Entry
 from redraft.storage.directory import make_directory, sync_directory
 from redraft.storage.group_log import GroupLog
-from redraft.storage.log_records import decode_entry, encode_entry, encode_hard, encode_start, entry_key, state_key
+from redraft.storage.log_records import EntryEncoder, decode_entry, encode_hard, encode_start, entry_key, state_key
 from redraft.storage.rocks import close_database, translated
 from redraft.storage.synced import FILES, Promise, SyncedMark
 
@@ -38,7 +38,9 @@ class Copy(NamedTuple):
     """The gap of each group that has one."""
 
 
-def copy_log(old: Rdict, groups: Iterable[GroupLog], path: Path, options: Options, reason: str) -> Copy:
+def copy_log(
+    old: Rdict, groups: Iterable[GroupLog], path: Path, options: Options, encode_entry: EntryEncoder, reason: str
+) -> Copy:
     """Make a store at `path` of the groups' logs, which are in `old`; `reason` says how that is damaged. Raises
     StorageError, and DamagedDataError where the copy is damaged too."""
     doing = f"{reason}; writing the log anew in {path}"
@@ -47,7 +49,7 @@ def copy_log(old: Rdict, groups: Iterable[GroupLog], path: Path, options: Option
         make_directory(path)
         new = Rdict(str(path), options)
         try:
-            _write(new, (record for log in groups for record in _records(old, log, gaps)))
+            _write(new, (record for log in groups for record in _records(old, log, encode_entry, gaps)))
             _read_through(new)
             sequence = new.latest_sequence_number()
         finally:
@@ -57,7 +59,9 @@ def copy_log(old: Rdict, groups: Iterable[GroupLog], path: Path, options: Option
     return Copy(sequence, gaps)
 
 
-def _records(old: Rdict, log: GroupLog, gaps: dict[GroupId, Gap]) -> Iterator[tuple[bytes, bytes]]:
+def _records(
+    old: Rdict, log: GroupLog, encode_entry: EntryEncoder, gaps: dict[GroupId, Gap]
+) -> Iterator[tuple[bytes, bytes]]:
     """The records of a group; it notes in `gaps` what it has to leave out."""
     group = log.group
     yield state_key(b"H", group), encode_hard(log.hard_state)
@@ -70,15 +74,17 @@ def _records(old: Rdict, log: GroupLog, gaps: dict[GroupId, Gap]) -> Iterator[tu
             continue
         if group in gaps and gaps[group].last == index - 1:
             gaps[group] = gaps[group]._replace(next_term=entry.term)
-        yield entry_key(group, index), encode_entry(entry)
+        key = entry_key(group, index)
+        yield key, encode_entry(key, entry)
 
 
 def _maybe_entry(old: Rdict, group: GroupId, index: Index) -> Entry | None:
     """An entry, or None where it is damaged or missing."""
+    key = entry_key(group, index)
     try:
         with translated("reading the log"):
-            record = old.get(entry_key(group, index))
-        return None if record is None else decode_entry(index, record)
+            record = old.get(key)
+        return None if record is None else decode_entry(key, record)
     except DamagedDataError:
         return None
 

@@ -129,7 +129,7 @@ class LogReader(Mirror):
             if index > last:
                 return
             try:
-                yield decode_entry(index, record)
+                yield decode_entry(entry_key(state.group, index), record)
             except DamagedDataError as error:
                 yield Hole(index, index, str(error))
             expected, reason = Index(index + 1), _MISSING

@@ -1,17 +1,23 @@
 """The records of the log store: what `log_store` writes, and whoever looks into a stopped node's log reads.
 
 ```
-E group(8) index(8)  →  term(8) kind(1) data       an entry
-H group(8)           →  msgpack HardState          term, vote, commit
-S group(8)           →  msgpack SnapshotMeta       where the log begins: the last entry that was let go
+E group(8) index(8)  →  term(8) kind(1) data crc(4)   an entry
+H group(8)           →  msgpack HardState             term, vote, commit
+S group(8)           →  msgpack SnapshotMeta          where the log begins: the last entry that was let go
 ```
 
 Numbers are big endian, so that the order of keys is the order of entries.
+
+An entry has a CRC-32 of its key, term, kind and data. RocksDB checks each block of its write-ahead log alone, so where
+a disk has written a block to the wrong place it joins the fragments of different entries and notices nothing. The bit
+`HAS_CHECKSUM` of the kind says that the checksum is there: directories of format 1 have entries without it.
 """
 
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
+from zlib import crc32
 
 import msgspec
 
@@ -21,6 +27,10 @@ from redraft.raft.messages import Entry, EntryKind, HardState, SnapshotMeta
 
 ENTRY_HEAD = struct.Struct(">QB")
 """Term and kind, before an entry's data."""
+HAS_CHECKSUM = 0x80
+CHECKSUM_BYTES = 4
+
+EntryEncoder = Callable[[bytes, Entry], bytes]
 
 encode_hard = msgspec.msgpack.Encoder().encode
 decode_hard = msgspec.msgpack.Decoder(HardState).decode
@@ -43,15 +53,36 @@ def place_of(key: bytes) -> tuple[GroupId, Index]:
     return GroupId(int.from_bytes(key[1:9], "big")), Index(int.from_bytes(key[9:], "big"))
 
 
-def encode_entry(entry: Entry) -> bytes:
-    """The record of an entry."""
+def encode_entry(key: bytes, entry: Entry) -> bytes:
+    """The record of an entry that is kept under `key`."""
+    head = ENTRY_HEAD.pack(entry.term, entry.kind | HAS_CHECKSUM)
+    return b"".join((head, entry.data, crc32(entry.data, crc32(key + head)).to_bytes(CHECKSUM_BYTES)))
+
+
+def encode_old_entry(key: bytes, entry: Entry) -> bytes:
+    """The record of an entry without a checksum, which older versions can read."""
     return ENTRY_HEAD.pack(entry.term, entry.kind) + entry.data
 
 
-def decode_entry(index: Index, record: bytes) -> Entry:
-    """The entry that a record holds. Raises DamagedDataError."""
+def check_entry(key: bytes, record: bytes) -> None:
+    """Compare an entry's record with its checksum, if it has one. Raises DamagedDataError."""
+    if len(record) >= ENTRY_HEAD.size and record[ENTRY_HEAD.size - 1] & HAS_CHECKSUM:
+        checksum = crc32(memoryview(record)[:-CHECKSUM_BYTES], crc32(key))
+        if checksum != int.from_bytes(record[-CHECKSUM_BYTES:]):
+            raise _damaged(key, "its checksum differs")
+
+
+def decode_entry(key: bytes, record: bytes) -> Entry:
+    """The entry that is kept under `key`. Raises DamagedDataError."""
+    check_entry(key, record)
     try:
         term, kind = ENTRY_HEAD.unpack_from(record)
-        return Entry(index, Term(term), EntryKind(kind), record[ENTRY_HEAD.size :])
+        data = record[ENTRY_HEAD.size : -CHECKSUM_BYTES if kind & HAS_CHECKSUM else None]
+        return Entry(place_of(key)[1], Term(term), EntryKind(kind & ~HAS_CHECKSUM), data)
     except (struct.error, ValueError) as error:
-        raise DamagedDataError(f"reading the log: entry {index} is damaged ({error})") from error
+        raise _damaged(key, str(error)) from error
+
+
+def _damaged(key: bytes, reason: str) -> DamagedDataError:
+    group, index = place_of(key)
+    return DamagedDataError(f"reading the log: group {group}'s entry {index} is damaged ({reason})")

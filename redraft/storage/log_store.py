@@ -9,7 +9,7 @@ changing).
 Damage. RocksDB recovers to the last point at which its log is whole. A torn tail is what was never synced, and is
 dropped. A hole in the middle would drop synced entries just as silently, so the sequence number of each sync is also
 kept beside the log (`synced`): if less than that is recovered, acknowledged entries are missing, and the store refuses
-to open. Indexes must be contiguous.
+to open. Indexes must be contiguous, and each entry must match its checksum.
 
 Looking changes nothing. What RocksDB drops it deletes, as soon as it opens a log for writing; so a store is looked at
 first, in a mirror, checked as a whole, and read from there until somebody writes (`open_for_writing`). A start that
@@ -50,15 +50,18 @@ from redraft.ids import CONFIG_GROUP, GroupId, Index
 from redraft.raft.errors import CompactedError
 from redraft.raft.log import Repair
 from redraft.raft.messages import ConfState, Entry, HardState, SnapshotMeta
-from redraft.storage.directory import exchange, make_directory, sync_directory, sync_file
+from redraft.storage.directory import DataDirectory, exchange, make_directory, sync_directory, sync_file
 from redraft.storage.group_log import GroupLog
 from redraft.storage.log_copy import copy_log
 from redraft.storage.log_records import (
+    EntryEncoder,
+    check_entry,
     decode_entry,
     decode_hard,
     decode_start,
     encode_entry,
     encode_hard,
+    encode_old_entry,
     encode_start,
     entry_key,
     place_of,
@@ -91,9 +94,10 @@ class LogStore:
     _db: Rdict
     """The database: that of the mirror until the store is written to. It is missing while nothing was ever written."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, writes_checksums: bool = True) -> None:
         """Look at the store at `path`, or at the place for one. Raises StorageError, DamagedDataError."""
         self._path = path
+        self._encode_entry: EntryEncoder = encode_entry if writes_checksums else encode_old_entry
         self._failed: str | None = None
         self._groups: dict[GroupId, GroupLog] = {}
         self._promise = Promise(0, (False,) * len(FILES))
@@ -126,6 +130,15 @@ class LogStore:
         except BaseException:
             self._mirror.close()
             raise
+
+    @classmethod
+    def of(cls, directory: DataDirectory) -> LogStore:
+        """Look at a directory's store, which writes in that directory's format. Raises as the constructor does."""
+        return cls(directory.log_path, writes_checksums=directory.has_log_checksums)
+
+    def begin_checksums(self) -> None:
+        """Write entries with checksums from now on; older versions cannot read them."""
+        self._encode_entry = encode_entry
 
     def _read_promise(self, doing: str) -> Promise:
         try:
@@ -195,15 +208,6 @@ class LogStore:
         # An iterator that meets damage ends early, and says so only here.
         iterator.status()
 
-    def _keys(self, start: bytes) -> Iterator[bytes]:
-        iterator = self._db.iter()
-        iterator.seek(start)
-        key, step, valid = iterator.key, iterator.next, iterator.valid
-        while valid():
-            yield key()
-            step()
-        iterator.status()
-
     def _scan(self, prefix: bytes) -> list[tuple[GroupId, bytes]]:
         out = []
         for key, value in self._items(prefix):
@@ -214,7 +218,7 @@ class LogStore:
 
     def _scan_entries(self, doing: str, starts: dict[GroupId, SnapshotMeta]) -> dict[GroupId, Index]:
         last: dict[GroupId, Index] = {}
-        for key in self._keys(b"E"):
+        for key, record in self._items(b"E"):
             if key[:1] != b"E":
                 break
             group, index = place_of(key)
@@ -224,6 +228,7 @@ class LogStore:
             expected = last.get(group, start) + 1
             if index != expected:
                 raise DamagedDataError(f"{doing}: group {group} lacks the entries {expected} to {index - 1}")
+            check_entry(key, record)
             last[group] = index
         return last
 
@@ -256,7 +261,7 @@ class LogStore:
                 index = Index(int.from_bytes(key[9:], "big"))
                 if key[:9] != entry_key(group, 0)[:9] or index >= high:
                     break
-                entry = decode_entry(index, value)
+                entry = decode_entry(key, value)
                 size += len(entry.data)
                 if found and size > max_bytes:
                     return found
@@ -300,7 +305,8 @@ class LogStore:
                     batch.delete_range(entry_key(group, first), entry_key(group, end))
                 prefix = b"E" + group.to_bytes(8, "big")
                 for entry in entries:
-                    batch.put(prefix + entry.index.to_bytes(8, "big"), encode_entry(entry))
+                    key = prefix + entry.index.to_bytes(8, "big")
+                    batch.put(key, self._encode_entry(key, entry))
         return batch
 
     def restore(self, group: GroupId, start: SnapshotMeta) -> None:
@@ -416,7 +422,7 @@ class LogStore:
         with self._syncing, self._writing_out:
             self._failed = reason
             try:
-                copy = copy_log(self._db, self._groups.values(), aside, _options(), reason)
+                copy = copy_log(self._db, self._groups.values(), aside, _options(), self._encode_entry, reason)
             except StorageError:
                 shutil.rmtree(aside, ignore_errors=True)
                 raise

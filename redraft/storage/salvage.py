@@ -41,20 +41,27 @@ class LostKeys(NamedTuple):
 
 def open_log(path: Path, scratch: Path) -> tuple[LogReader, str]:
     """A log store, as far as it can be read, and what is wrong with it as a whole, or nothing. Where it cannot be
-    opened a copy in `scratch` is read without its broken records, or else put in order by RocksDB first, which drops
-    all behind the damage. Raises StorageError, DamagedDataError."""
+    opened, or lacks what was synced, a copy in `scratch` is read without its broken records, or else put in order by
+    RocksDB first, which drops all behind the damage. Raises StorageError, DamagedDataError."""
     try:
-        return LogReader(path, past_damage=True), ""
+        reader, reason = LogReader(path, past_damage=True), ""
+        if not reader.damage:
+            return reader, reason
+        reader.close()
     except DamagedDataError as error:
-        reason = f"{error}; if more was written behind the last entry that is kept, it is lost"
+        reason = _reason(error)
     with translated(f"copying the log {path}"):
         shutil.copytree(path, scratch)
         for file in scratch.glob("*.log"):
             spoil_broken_records(file)
     try:
         return LogReader(scratch, past_damage=True), reason
-    except DamagedDataError:
-        return _put_in_order(path, scratch), reason
+    except DamagedDataError as error:
+        return _put_in_order(path, scratch), reason or _reason(error)
+
+
+def _reason(error: DamagedDataError) -> str:
+    return f"{error}; if more was written behind the last entry that is kept, it is lost"
 
 
 def _put_in_order(path: Path, scratch: Path) -> LogReader:

@@ -1,0 +1,56 @@
+"""A data directory of the format before this one, whose entries have no checksums."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+from redraft.ids import FIRST_SHARD_GROUP, Index, Term
+from redraft.levels import LOG_CHECKSUMS
+from redraft.raft.messages import Entry
+from redraft.server.app import maybe_raise_format
+from redraft.storage.directory import FORMAT, DataDirectory, NodeIdentity, read_identity
+from redraft.storage.log_reader import LogReader
+from redraft.storage.log_records import ENTRY_HEAD, HAS_CHECKSUM, entry_key
+from redraft.storage.log_store import GroupUpdate, LogStore
+from support.processes import Connection, Server
+from support.real_cluster import eventually
+
+
+def format_of(path: Path) -> int:
+    identity = read_identity(path)
+    assert identity is not None
+    return identity.format
+
+
+def checksums_of(path: Path) -> list[bool]:
+    """For each entry of the first shard, whether it has a checksum."""
+    with LogReader(path / "log") as log:
+        (state,) = [each for each in log.groups() if each.group == FIRST_SHARD_GROUP]
+        keys = [entry_key(FIRST_SHARD_GROUP, index) for index in range(state.start.index + 1, state.last + 1)]
+        return [bool(log.db[key][ENTRY_HEAD.size - 1] & HAS_CHECKSUM) for key in keys]
+
+
+def test_a_directory_takes_up_checksums_when_the_feature_level_has_risen(
+    start: Callable[..., Server], tmp_path: Path
+) -> None:
+    path = tmp_path / "data"
+    DataDirectory(path, NodeIdentity(1, 1, "c" * 40, incarnation="old")).close()
+    server = start()
+    eventually(lambda: format_of(path) == FORMAT)
+    assert Connection(server.port)("SET", "key", "value") == b"OK"
+    server.kill()
+    checksums = checksums_of(path)
+    assert (checksums[0], checksums[-1]) == (False, True)
+    assert Connection(start().port)("GET", "key") == b"value"
+
+
+def test_a_directory_stays_as_older_versions_read_it_while_the_feature_level_is_lower(tmp_path: Path) -> None:
+    node: Any = SimpleNamespace(config=SimpleNamespace(table=SimpleNamespace(level=LOG_CHECKSUMS - 1)))
+    with DataDirectory(tmp_path, NodeIdentity(1, 1, "c")) as directory, closing(LogStore.of(directory)) as store:
+        maybe_raise_format(node, directory, store)
+        store.write([GroupUpdate(FIRST_SHARD_GROUP, None, [Entry(Index(1), Term(1))])])
+    assert (format_of(tmp_path), checksums_of(tmp_path)) == (1, [False])

@@ -1,0 +1,100 @@
+"""A disk that writes a block to the wrong place, or not at all, leaves a block that is valid by itself.
+
+RocksDB checks each 32 KB block of its write-ahead log alone, so it joins the fragments of different records.
+"""
+
+from __future__ import annotations
+
+import random
+import shutil
+from collections.abc import Iterator
+from contextlib import closing
+from itertools import permutations
+from pathlib import Path
+
+import pytest
+
+from redraft.errors import DamagedDataError
+from redraft.ids import GroupId, Index, Term
+from redraft.raft.messages import Entry, EntryKind
+from redraft.storage.broken_records import BLOCK_BYTES
+from redraft.storage.log_store import GroupUpdate, LogStore
+from redraft.storage.salvage import open_log
+
+ONE = GroupId(1)
+BLOCKS = 6
+
+
+def killed_log(path: Path, entry_bytes: int) -> list[Entry]:
+    """Leave at `path` what a killed process leaves of a log of some blocks; its entries."""
+    count = BLOCKS * BLOCK_BYTES // entry_bytes + 1
+    written = [
+        Entry(Index(index), Term(1), EntryKind.NORMAL, random.Random(index).randbytes(entry_bytes))
+        for index in range(1, count + 1)
+    ]
+    with closing(LogStore(path.with_name("running"))) as store:
+        for entry in written:
+            store.write([GroupUpdate(ONE, None, [entry])])
+        store.sync()
+        shutil.copytree(path.with_name("running"), path)
+    return written
+
+
+def block(number: int) -> slice:
+    return slice(number * BLOCK_BYTES, (number + 1) * BLOCK_BYTES)
+
+
+def each_misplacement(log: Path) -> Iterator[tuple[int, int]]:
+    """Put each block in the place of each other, one at a time."""
+    path = max(log.glob("*.log"))
+    whole = path.read_bytes()
+    for source, target in permutations(range(BLOCKS), 2):
+        data = bytearray(whole)
+        data[block(target)] = whole[block(source)]
+        path.write_bytes(data)
+        yield source, target
+
+
+def salvaged(log: Path) -> list[Entry]:
+    reader, _ = open_log(log, log.with_name("scratch"))
+    with reader:
+        found = [each for state in reader.groups() for each in reader.entries(state, Index(1), state.last)]
+    shutil.rmtree(log.with_name("scratch"), ignore_errors=True)
+    return [each for each in found if isinstance(each, Entry)]
+
+
+@pytest.mark.parametrize("entry_bytes", [3000, 32_700, 100_000])
+def test_a_log_with_a_misplaced_block_is_refused(tmp_path: Path, entry_bytes: int) -> None:
+    killed_log(tmp_path / "log", entry_bytes)
+    opened = []
+    for places in each_misplacement(tmp_path / "log"):
+        try:
+            LogStore(tmp_path / "log").close()
+            opened.append(places)
+        except DamagedDataError:
+            pass
+    assert opened == []
+
+
+@pytest.mark.parametrize("entry_bytes", [3000, 32_700, 100_000])
+def test_what_is_saved_of_a_log_with_a_misplaced_block_is_what_was_written(tmp_path: Path, entry_bytes: int) -> None:
+    written = killed_log(tmp_path / "log", entry_bytes)
+    for places in each_misplacement(tmp_path / "log"):
+        found = salvaged(tmp_path / "log")
+        assert [each.index for each in found if each not in written] == [], places
+        assert len(written) - len(found) <= BLOCK_BYTES // entry_bytes + 3, places
+
+
+def test_a_block_from_another_file_costs_only_the_entries_that_were_in_its_place(tmp_path: Path) -> None:
+    written = killed_log(tmp_path / "log", 3000)
+    with closing(LogStore(tmp_path / "other" / "running")) as other:
+        other.open_for_writing()
+    killed_log(tmp_path / "other" / "log", 3000)
+    path, stale = (max(log.glob("*.log")) for log in (tmp_path / "log", tmp_path / "other" / "log"))
+    assert path.name != stale.name
+    data = bytearray(path.read_bytes())
+    data[block(2)] = stale.read_bytes()[block(2)]
+    path.write_bytes(data)
+    found = salvaged(tmp_path / "log")
+    assert all(each in written for each in found)
+    assert len(written) - len(found) == BLOCK_BYTES // 3000 + 2
