@@ -15,7 +15,7 @@ import msgspec
 from redraft.errors import DamagedDataError, StorageError
 from redraft.ids import GroupId, Index
 from redraft.raft.messages import Entry, HardState, SnapshotMeta
-from redraft.storage.log_records import decode_entry, decode_hard, decode_start, entry_key, place_of
+from redraft.storage.log_records import decode_entry, decode_hard, decode_start, entry_key, has_checksum, place_of
 from redraft.storage.mirror import Mirror
 from redraft.storage.synced import read_promise
 
@@ -118,7 +118,7 @@ class LogReader(Mirror):
         """A group's entries from `first` to `last`, as far as they should be there, in order."""
         expected = Index(max(first, state.start.index + 1))
         last = min(last, state.last)
-        reason = _MISSING
+        reason, needs_checksum = _MISSING, self._has_checksum(state.group, expected - 1)
         for found in self._walk(state.group, expected):
             if isinstance(found, str):
                 reason = found
@@ -129,12 +129,21 @@ class LogReader(Mirror):
             if index > last:
                 return
             try:
-                yield decode_entry(entry_key(state.group, index), record)
+                yield decode_entry(entry_key(state.group, index), record, needs_checksum=needs_checksum)
+                needs_checksum = has_checksum(record)
             except DamagedDataError as error:
                 yield Hole(index, index, str(error))
             expected, reason = Index(index + 1), _MISSING
         if expected <= last:
             yield Hole(expected, last, reason)
+
+    def _has_checksum(self, group: GroupId, index: int) -> bool:
+        """Whether an entry can be read, and has a checksum."""
+        try:
+            with self.told():
+                return has_checksum(self.db.get(entry_key(group, index)) or b"")
+        except StorageError:
+            return False
 
     def _walk(self, group: GroupId, first: int) -> Iterator[tuple[Index, bytes] | str]:
         """The indexes and records of entries from `first` on; and where one or more cannot be read, why.

@@ -10,7 +10,8 @@ Numbers are big endian, so that the order of keys is the order of entries.
 
 An entry has a CRC-32 of its key, term, kind and data. RocksDB checks each block of its write-ahead log alone, so where
 a disk has written a block to the wrong place it joins the fragments of different entries and notices nothing. The bit
-`HAS_CHECKSUM` of the kind says that the checksum is there: directories of format 1 have entries without it.
+`HAS_CHECKSUM` of the kind says that the checksum is there: directories of format 1 have entries without it. A
+misplaced block may take that bit away too, so an entry without a checksum is damaged if the one before it has one.
 """
 
 from __future__ import annotations
@@ -64,17 +65,24 @@ def encode_old_entry(key: bytes, entry: Entry) -> bytes:
     return ENTRY_HEAD.pack(entry.term, entry.kind) + entry.data
 
 
-def check_entry(key: bytes, record: bytes) -> None:
+def has_checksum(record: bytes) -> bool:
+    """Whether an entry's record says that it has a checksum."""
+    return len(record) >= ENTRY_HEAD.size and record[ENTRY_HEAD.size - 1] >= HAS_CHECKSUM
+
+
+def check_entry(key: bytes, record: bytes, *, needs_checksum: bool = False) -> None:
     """Compare an entry's record with its checksum, if it has one. Raises DamagedDataError."""
-    if len(record) >= ENTRY_HEAD.size and record[ENTRY_HEAD.size - 1] & HAS_CHECKSUM:
+    if has_checksum(record):
         checksum = crc32(memoryview(record)[:-CHECKSUM_BYTES], crc32(key))
         if checksum != int.from_bytes(record[-CHECKSUM_BYTES:]):
             raise _damaged(key, "its checksum differs")
+    elif needs_checksum:
+        raise _damaged(key, "its checksum is missing")
 
 
-def decode_entry(key: bytes, record: bytes) -> Entry:
+def decode_entry(key: bytes, record: bytes, *, needs_checksum: bool = False) -> Entry:
     """The entry that is kept under `key`. Raises DamagedDataError."""
-    check_entry(key, record)
+    check_entry(key, record, needs_checksum=needs_checksum)
     try:
         term, kind = ENTRY_HEAD.unpack_from(record)
         data = record[ENTRY_HEAD.size : -CHECKSUM_BYTES if kind & HAS_CHECKSUM else None]

@@ -64,6 +64,7 @@ from redraft.storage.log_records import (
     encode_old_entry,
     encode_start,
     entry_key,
+    has_checksum,
     place_of,
     state_key,
 )
@@ -218,6 +219,7 @@ class LogStore:
 
     def _scan_entries(self, doing: str, starts: dict[GroupId, SnapshotMeta]) -> dict[GroupId, Index]:
         last: dict[GroupId, Index] = {}
+        with_checksums: set[GroupId] = set()
         for key, record in self._items(b"E"):
             if key[:1] != b"E":
                 break
@@ -228,7 +230,9 @@ class LogStore:
             expected = last.get(group, start) + 1
             if index != expected:
                 raise DamagedDataError(f"{doing}: group {group} lacks the entries {expected} to {index - 1}")
-            check_entry(key, record)
+            check_entry(key, record, needs_checksum=group in with_checksums)
+            if has_checksum(record):
+                with_checksums.add(group)
             last[group] = index
         return last
 

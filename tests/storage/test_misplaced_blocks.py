@@ -18,6 +18,7 @@ from redraft.errors import DamagedDataError
 from redraft.ids import GroupId, Index, Term
 from redraft.raft.messages import Entry, EntryKind
 from redraft.storage.broken_records import BLOCK_BYTES
+from redraft.storage.log_records import ENTRY_HEAD, HAS_CHECKSUM
 from redraft.storage.log_store import GroupUpdate, LogStore
 from redraft.storage.salvage import open_log
 
@@ -32,12 +33,18 @@ def killed_log(path: Path, entry_bytes: int) -> list[Entry]:
         Entry(Index(index), Term(1), EntryKind.NORMAL, random.Random(index).randbytes(entry_bytes))
         for index in range(1, count + 1)
     ]
+    killed_after(path, [GroupUpdate(ONE, None, [entry]) for entry in written])
+    return written
+
+
+def killed_after(path: Path, updates: list[GroupUpdate]) -> Path:
+    """Leave at `path` what a killed process leaves of a log with a batch for each update; the file that has them."""
     with closing(LogStore(path.with_name("running"))) as store:
-        for entry in written:
-            store.write([GroupUpdate(ONE, None, [entry])])
+        for update in updates:
+            store.write([update])
         store.sync()
         shutil.copytree(path.with_name("running"), path)
-    return written
+    return max(path.glob("*.log"))
 
 
 def block(number: int) -> slice:
@@ -98,3 +105,17 @@ def test_a_block_from_another_file_costs_only_the_entries_that_were_in_its_place
     found = salvaged(tmp_path / "log")
     assert all(each in written for each in found)
     assert len(written) - len(found) == BLOCK_BYTES // 3000 + 2
+
+
+def test_a_block_that_takes_away_the_bit_which_tells_of_a_checksum_is_found(tmp_path: Path) -> None:
+    """The second block begins within the head of the second entry, and zeros take its place."""
+    datas = [b"x" * (BLOCK_BYTES - 105), b"y" * 2 * BLOCK_BYTES, bytes(3 * BLOCK_BYTES)]
+    written = [Entry(Index(index), Term(1), EntryKind.NORMAL, data) for index, data in enumerate(datas, 1)]
+    path = killed_after(tmp_path / "log", [GroupUpdate(ONE, None, [entry]) for entry in written])
+    data = bytearray(path.read_bytes())
+    assert HAS_CHECKSUM | EntryKind.NORMAL in data[block(1)][11 : 11 + ENTRY_HEAD.size]
+    data[block(1)] = data[block(4)]
+    path.write_bytes(data)
+    with pytest.raises(DamagedDataError, match="entry 2 is damaged"):
+        LogStore(tmp_path / "log")
+    assert salvaged(tmp_path / "log") == [written[0], written[2]]
