@@ -144,6 +144,7 @@ def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> Found:
         states |= {state.group: state for state in log.groups() if state.group in states}
         damage += [reason] if reason else []
         damage += log.damage
+        lacks_writes = log.count_missing_writes(log.db.latest_sequence_number()) > 0
         is_log_whole = not (damage or refusal)
         config = states[CONFIG_GROUP]
         changes = list(_with_founding(identity, _filled(log, config, config.start)))
@@ -173,7 +174,8 @@ def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> Found:
             _have_settled(identity, store)
         store.sync()
     _check(new)
-    if refusal and len(groups) > 1:
+    is_loss_told = bool(damage) or any(group != CONFIG_GROUP for group, _ in found.lost_entries)
+    if refusal and (len(groups) > 1 or (lacks_writes and not is_loss_told)):
         damage.append(f"{refusal}: if a group had more entries behind the last one that is kept, they are lost")
     elif refusal and not (damage or found.lost_entries):
         damage.append(f"{refusal}: the image has what that did, so nothing of it is lost")

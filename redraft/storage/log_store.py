@@ -9,7 +9,8 @@ changing).
 Damage. RocksDB recovers to the last point at which its log is whole. A torn tail is what was never synced, and is
 dropped. A hole in the middle would drop synced entries just as silently, so the sequence number of each sync is also
 kept beside the log (`synced`): if less than that is recovered, acknowledged entries are missing, and the store refuses
-to open. Indexes must be contiguous, and each entry must match its checksum.
+to open. The writes are counted too, since one that is missing among others may be a vote, or the last entry of a quiet
+group. Indexes must be contiguous, and each entry must match its checksum.
 
 Looking changes nothing. What RocksDB drops it deletes, as soon as it opens a log for writing; so a store is looked at
 first, in a mirror, checked as a whole, and read from there until somebody writes (`open_for_writing`). A start that
@@ -127,7 +128,7 @@ class LogStore:
         self._mirror = Mirror(path, "log", "opening")
         self._db = self._mirror.db
         try:
-            self._recover(doing)
+            self._recover(self._mirror, doing)
         except BaseException:
             self._mirror.close()
             raise
@@ -179,7 +180,7 @@ class LogStore:
     def _told(self, doing: str) -> AbstractContextManager[None]:
         return translated(doing) if self._mirror is None else self._mirror.told(doing)
 
-    def _recover(self, doing: str) -> None:
+    def _recover(self, mirror: Mirror, doing: str) -> None:
         self._found_sequence = sequence = self._db.latest_sequence_number()
         promised = self._promise.sequence
         if sequence < promised:
@@ -191,6 +192,10 @@ class LogStore:
             starts = {g: decode_start(v) for g, v in self._scan(b"S")}
             hard_states = {g: decode_hard(v) for g, v in self._scan(b"H")}
             found = self._scan_entries(doing, starts)
+        if missing := mirror.count_missing_writes(promised):
+            raise DamagedDataError(
+                f"{doing}: {missing} of the {promised} writes that were synced are missing: a file is damaged or gone"
+            )
         for group in sorted({*starts, *hard_states, *found}):
             start = starts.get(group, SnapshotMeta())
             last = found.get(group, start.index)

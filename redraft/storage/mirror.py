@@ -27,9 +27,12 @@ _CHANGED_BY_READING = "rocksdict-config.json"
 class Mirror:
     """A database opened for reading only; a context manager."""
 
-    def __init__(self, path: Path, what: str, doing: str = "reading", *, past_damage: bool = False) -> None:
+    def __init__(
+        self, path: Path, what: str, doing: str = "reading", *, past_damage: bool = False, only_sorted: bool = False
+    ) -> None:
         """Open the database at `path`, which is called `what` in errors. `past_damage`: what stands behind a damaged
-        place of the write-ahead log is read too; there are holes then. Raises StorageError, DamagedDataError."""
+        place of the write-ahead log is read too; there are holes then. `only_sorted`: that log is not read at all.
+        Raises StorageError, DamagedDataError."""
         self.path = path
         self._doing = f"{doing} the {what} {path}"
         self._copy = ""
@@ -40,7 +43,7 @@ class Mirror:
                     raise DamagedDataError(f"{self._doing}: it is not there")
                 self._copy = self._stack.enter_context(_temporary_directory(path))
                 for file in path.resolve().iterdir():
-                    if file.name != _CHANGED_BY_READING:
+                    if file.name != _CHANGED_BY_READING and not (only_sorted and file.suffix == ".log"):
                         os.symlink(file, Path(self._copy) / file.name)
                 options = base_options()
                 options.create_if_missing(False)
@@ -62,6 +65,18 @@ class Mirror:
             if self._copy and self._copy in str(error):
                 raise type(error)(str(error).replace(self._copy, str(self.path))) from error
             raise
+
+    def count_missing_writes(self, sequence: int) -> int:
+        """How many of the writes up to a sequence number are missing, at least. Raises StorageError, DamagedDataError.
+
+        RocksDB passes in silence over a file of its write-ahead log that is gone, over zeroed blocks, and over a sorted
+        file that an older manifest does not name; its latest sequence number is right all the same. But each write has
+        a number, and a database that is only read keeps in one memtable all writes that no sorted file has.
+        """
+        with Mirror(self.path, "sorted files of", only_sorted=True) as sorted_files:
+            flushed: int = sorted_files.db.latest_sequence_number()
+        replayed = self.db.property_int_value("rocksdb.num-entries-active-mem-table") or 0
+        return max(0, sequence - flushed - replayed)
 
     def close(self) -> None:
         """Close the files, and remove the mirror."""

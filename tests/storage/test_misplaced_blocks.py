@@ -15,14 +15,14 @@ from pathlib import Path
 import pytest
 
 from redraft.errors import DamagedDataError
-from redraft.ids import GroupId, Index, Term
-from redraft.raft.messages import Entry, EntryKind
+from redraft.ids import GroupId, Index, NodeId, Term
+from redraft.raft.messages import Entry, EntryKind, HardState
 from redraft.storage.broken_records import BLOCK_BYTES
 from redraft.storage.log_records import ENTRY_HEAD, HAS_CHECKSUM
 from redraft.storage.log_store import GroupUpdate, LogStore
 from redraft.storage.salvage import open_log
 
-ONE = GroupId(1)
+ONE, TWO = GroupId(1), GroupId(2)
 BLOCKS = 6
 
 
@@ -119,3 +119,38 @@ def test_a_block_that_takes_away_the_bit_which_tells_of_a_checksum_is_found(tmp_
     with pytest.raises(DamagedDataError, match="entry 2 is damaged"):
         LogStore(tmp_path / "log")
     assert salvaged(tmp_path / "log") == [written[0], written[2]]
+
+
+def test_a_zeroed_block_that_held_the_last_entry_of_a_quiet_group_is_found(tmp_path: Path) -> None:
+    """Each batch fills a block, so RocksDB meets no fragment without its beginning."""
+    updates = [
+        GroupUpdate(group, None, [Entry(Index(index), Term(1), EntryKind.NORMAL, b"x" * (BLOCK_BYTES - 58))])
+        for group, index in [(ONE, 1), (TWO, 1), (ONE, 2)]
+    ]
+    path = killed_after(tmp_path / "log", updates)
+    data = bytearray(path.read_bytes())
+    assert len(data) == 3 * BLOCK_BYTES
+    data[block(1)] = bytes(BLOCK_BYTES)
+    path.write_bytes(data)
+    with pytest.raises(DamagedDataError, match="1 of the 3 writes that were synced are missing"):
+        LogStore(tmp_path / "log")
+
+
+def test_a_vote_in_a_sorted_file_that_an_older_manifest_does_not_name_is_missed(tmp_path: Path) -> None:
+    running, log = tmp_path / "running", tmp_path / "log"
+    with closing(LogStore(running)) as store:
+        store.write([GroupUpdate(TWO, HardState(Term(1)), [])])
+        store.write_out()
+        (manifest,) = running.glob("MANIFEST-*")
+        older = manifest.read_bytes()
+        store.write([GroupUpdate(TWO, HardState(Term(2), NodeId(3)), [])])
+        store.write_out()
+        store.write([GroupUpdate(ONE, None, [Entry(Index(1), Term(1))])])
+        store.sync()
+        shutil.copytree(running, log)
+    for path in sorted(log.glob("*.log"))[:-1]:
+        path.unlink()  # as when RocksDB has recycled it
+    LogStore(log).close()
+    (log / manifest.name).write_bytes(older)
+    with pytest.raises(DamagedDataError, match="1 of the 3 writes that were synced are missing"):
+        LogStore(log)

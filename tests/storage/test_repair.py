@@ -17,7 +17,7 @@ from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
 from redraft.raft.messages import ConfState
 from redraft.slots import key_slot
 from redraft.storage import log_store, synced
-from redraft.storage.log_store import LogStore
+from redraft.storage.log_store import GroupUpdate, LogStore
 
 IMAGE = Path(f"shard-{FIRST_SHARD_GROUP}") / "image"
 FLUSHED = 400
@@ -148,6 +148,22 @@ def test_a_damaged_block_of_the_image_costs_its_keys_and_they_are_told(
     assert f'behind "{before[1].decode()}" of database 0, slot {before[0]}, and before "{after[1].decode()}"' in said
     assert path.name in said
     assert places == list(range(places[0], places[-1] + 1))
+
+
+def test_a_last_entry_that_is_lost_before_another_write_is_not_said_to_be_in_the_image(
+    directory: Path, repair: Callable[..., Any], open_node: Callable[..., Any], tmp_path: Path
+) -> None:
+    node = open_node(directory)
+    node.call(b"SET", b"last", b"x" * 100_000)
+    node.store.write([GroupUpdate(FIRST_SHARD_GROUP, node.store.group(FIRST_SHARD_GROUP).hard_state, [])])
+    node.store.sync()
+    killed = shutil.copytree(directory, tmp_path / "killed")
+    node.close()
+    flip(max((killed / "log").glob("*.log")), 0.5)
+    status, said = repair(killed, "--yes")
+    assert status == 0, said
+    assert open_node(killed).call(b"EXISTS", b"last") == 0
+    assert "behind the last one that is kept, they are lost" in said
 
 
 def test_a_damaged_block_that_the_image_makes_good_costs_nothing(
