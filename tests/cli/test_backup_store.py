@@ -67,6 +67,24 @@ def test_a_segment_that_ends_in_zeros_is_one_that_was_cut_off(tmp_path: Path) ->
     assert LogWriter(store, 1).next == 4
 
 
+@pytest.mark.parametrize("head", [bytes(8), b"\x40"])
+@pytest.mark.parametrize("last", [5, 100])
+def test_a_damaged_length_before_whole_records_is_not_taken_for_the_end(tmp_path: Path, head: bytes, last: int) -> None:
+    store = Store(tmp_path)
+    backup = backup_of(store, "1", 0)
+    writer = LogWriter(store, 1)
+    writer.begin_at(Index(1))
+    writer.add(entries(1, 2))
+    (segment,) = store.segments(1)
+    end = segment.stat().st_size
+    writer.add(entries(3, 4))
+    writer.add(entries(5, last))
+    data = segment.read_bytes()
+    segment.write_bytes(data[:end] + head + data[end + len(head) :])
+    assert [shard for shard, _ in store.damage_of_log()] == [1]
+    assert store.is_cut(backup)
+
+
 @pytest.mark.parametrize("how", ["gap", "damage"])
 def test_all_shards_can_be_restored_until_the_first_log_is_cut(tmp_path: Path, how: str) -> None:
     store = Store(tmp_path)

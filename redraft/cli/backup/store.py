@@ -56,6 +56,8 @@ UNKNOWN = Term(0)
 """The term of an entry that nothing is known of."""
 _NAME = "%Y%m%dT%H%M%SZ"
 _RECORD = struct.Struct(">II")
+_RECORD_BEGINNING = re.compile(rb"(?=.{8}(?:[\x91-\x9f]|\xdc..|\xdd....)\x94)", re.DOTALL)
+"""Where a record may begin: behind its head, msgpack opens a list, and in that an entry of four fields."""
 _entries = msgspec.msgpack.Decoder(list[Entry])
 
 
@@ -440,10 +442,20 @@ def _damaged_after(path: Path, *, is_last: bool = True) -> int:
         pass
     with path.open("rb") as file:
         file.seek(end)
-        rest = file.read(_RECORD.size)
-        size = _RECORD.unpack(rest)[0] if len(rest) == _RECORD.size else 0
-    is_cut_off = not size or end + _RECORD.size + size >= path.stat().st_size
+        rest = file.read()
+    size = _RECORD.unpack_from(rest)[0] if len(rest) >= _RECORD.size else 0
+    is_cut_off = (not size or _RECORD.size + size >= len(rest)) and not _has_record(rest[1:])
     return -1 if not rest or (is_last and is_cut_off) else end
+
+
+def _has_record(data: bytes) -> bool:
+    """Whether a whole record stands anywhere in some bytes. None does behind one that was still being written."""
+    for found in _RECORD_BEGINNING.finditer(data):
+        size, crc = _RECORD.unpack_from(data, found.start())
+        begin = found.start() + _RECORD.size
+        if 0 < size <= len(data) - begin and zlib.crc32(memoryview(data)[begin : begin + size]) == crc:
+            return True
+    return False
 
 
 def name_of(now_ms: int) -> str:
