@@ -236,9 +236,12 @@ class LogStore:
             if index != expected:
                 raise DamagedDataError(f"{doing}: group {group} lacks the entries {expected} to {index - 1}")
             check_entry(key, record, needs_checksum=group in with_checksums)
-            if has_checksum(record):
+            if group not in with_checksums and has_checksum(record):
                 with_checksums.add(group)
             last[group] = index
+        if with_checksums:
+            # Whatever the directory's format says: an entry without one would count as damaged behind these.
+            self.begin_checksums()
         return last
 
     # Reading.

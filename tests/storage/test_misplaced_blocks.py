@@ -154,3 +154,11 @@ def test_a_vote_in_a_sorted_file_that_an_older_manifest_does_not_name_is_missed(
     (log / manifest.name).write_bytes(older)
     with pytest.raises(DamagedDataError, match="1 of the 3 writes that were synced are missing"):
         LogStore(log)
+
+
+def test_a_log_that_has_checksums_goes_on_with_them_although_its_directory_says_otherwise(tmp_path: Path) -> None:
+    for index, writes_checksums in enumerate([False, True, False], 1):
+        with closing(LogStore(tmp_path, writes_checksums=writes_checksums)) as store:
+            store.write([GroupUpdate(ONE, None, [Entry(Index(index), Term(1))])])
+    with closing(LogStore(tmp_path)) as store:
+        assert store.group(ONE).last_index() == 3
