@@ -97,9 +97,7 @@ class DiskShardStorage:
 
     def let_go(self) -> None:
         """Let go of a snapshot that was prepared: its files may be changed from now on."""
-        if self._prepared is not None:
-            self._prepared.image.close()
-            self._prepared = None
+        self._prepared = None
 
     def checkpoint(self, directory: Path) -> SnapshotMeta:
         """A copy of the image in `directory`, by hard links, and what it is of; in any thread. The copy is read once.
@@ -130,10 +128,9 @@ class DiskShardStorage:
             point = _point_of_snapshot(image, meta)
             with none_collected():
                 keyspace = Keyspace.load(point.keyspace, image.items())
-        except BaseException:
+        finally:
             image.close()
-            raise
-        self._prepared = _Prepared(image, keyspace, point)
+        self._prepared = _Prepared(keyspace, point)
 
     def install(self, meta: SnapshotMeta) -> tuple[Keyspace, AppliedPoint]:
         """Make the prepared snapshot the image, and begin the log anew after it. Raises StorageError.
@@ -144,7 +141,6 @@ class DiskShardStorage:
         assert prepared is not None
         assert prepared.point.applied.index == meta.index
         self._prepared = None
-        prepared.image.close()
         with self._replacing:
             self.image.close()
             path = self.image.path
@@ -285,9 +281,8 @@ def _digest(point: FlushPoint, records: Iterator[tuple[bytes, bytes]]) -> ImageD
 
 
 class _Prepared(NamedTuple):
-    """A snapshot that was received and read."""
+    """A snapshot that was received and read. It holds no file open, since it may wait long to be installed."""
 
-    image: Image
     keyspace: Keyspace
     point: FlushPoint
 

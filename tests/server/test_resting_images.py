@@ -64,6 +64,13 @@ def test_a_shard_that_never_had_an_image_takes_a_snapshot(storages: list[DiskSha
     assert (applied.index, len(keyspace.databases[0])) == (7, 1)
 
 
+def test_a_snapshot_that_waits_to_be_installed_holds_no_file_open(storages: list[DiskShardStorage]) -> None:
+    source, resting = storages
+    flush(source, 7)
+    bring(resting, source)
+    assert not [file for file in Path("/proc/self/fd").iterdir() if resting.incoming in file.resolve().parents]
+
+
 def test_a_shard_that_never_had_an_image_is_let_go(storages: list[DiskShardStorage]) -> None:
     storages[1].clear()
     assert storages[1].load()[1] == AppliedPoint()
