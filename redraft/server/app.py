@@ -63,6 +63,7 @@ from redraft.server.pulse_keeper import keep_pulse
 from redraft.server.reactor import Reactor
 from redraft.server.recovery import complete_recovery
 from redraft.server.shard_storage import DiskShardStorage, new_shard, open_shard, shard_groups
+from redraft.server.snapshot_queue import SnapshotQueue
 from redraft.server.snapshots import Place, SnapshotReceiver, send_snapshot
 from redraft.settings import Settings
 from redraft.storage.directory import DataDirectory, NodeIdentity
@@ -255,19 +256,10 @@ class App:
             signals = listening.enter_context(trio.open_signal_receiver(*STOPPING))
             start(lambda: self._watch_signals(node, reactor, signals, listening), ends_all=False)
             start(lambda: self._housekeep(node, reactor, persistence))
-            sending: set[tuple[GroupId, NodeId]] = set()
-
-            async def send_one_snapshot(side: Side, peer: NodeId) -> None:
-                # Raft asks again when a link broke, and the snapshot on its way serves it as well.
-                group = side.shard.group
-                if (group, peer) not in sending:
-                    sending.add((group, peer))
-                    await send_snapshot(side, reactor, self._storages[group], peer)
-                    sending.discard((group, peer))
-
-            reactor.on_wanting_snapshot = lambda side, peer: start(
-                partial(send_one_snapshot, side, peer), ends_all=False
+            snapshots = SnapshotQueue(
+                lambda side, peer: send_snapshot(side, reactor, self._storages[side.shard.group], peer), reactor.wake
             )
+            reactor.on_wanting_snapshot = lambda side, peer: start(partial(snapshots.send, side, peer), ends_all=False)
             node.carrier = self._migrations = Migrations(reactor, lambda task: start(task, ends_all=False))
             node.copier = Copies(node, reactor, self._storages, lambda task: start(task, ends_all=False))
             for option, refusal in LISTENING.items():

@@ -4,7 +4,8 @@ The sender takes a checkpoint of its image (hard links, milliseconds) and sends 
 its own, so that no heartbeat waits behind it. The receiver says first how much of each file it has from an attempt that
 broke off (`snapshot_files`), and is sent the rest. It writes the files beside its image, checks their CRCs, makes them
 durable, and reads the keyspace from them in a thread, while it goes on as before. Only then it says OK; what is left
-for the moment of installing is a few milliseconds (`shard_storage`).
+for the moment of installing is a few milliseconds (`shard_storage`). A node sends a few snapshots at a time, and the
+others wait (`snapshot_queue`).
 
 ```
 → length (4 bytes, little endian), msgpack Contents        ← array of integers: the bytes of each file that are here
@@ -43,6 +44,8 @@ log = logging.getLogger("redraft.snapshots")
 
 MOST_CONTENTS_BYTES = 16 << 20
 ANSWER_SECONDS = 600.0
+STALL_SECONDS = 60.0
+"""A node that takes no chunk for so long gives up its turn. It keeps what it has for the next attempt."""
 _LENGTH = struct.Struct("<I")
 
 
@@ -62,9 +65,9 @@ class Contents(msgspec.Struct, frozen=True, array_like=True):
 # Sending.
 
 
-async def send_snapshot(node: Side, reactor: Reactor, storage: DiskShardStorage, peer: NodeId) -> None:
-    """Bring a snapshot of a shard to a node and have it installed there; Raft hears of it if that fails. `node` is this
-    one's side of that shard."""
+async def send_snapshot(node: Side, reactor: Reactor, storage: DiskShardStorage, peer: NodeId) -> bool:
+    """Bring a snapshot of a shard to a node and have it installed there. Returns whether it has arrived. `node` is this
+    one's side of that shard; the caller removes the other node from its `needed_behind` and `sending_snapshots`."""
     directory = storage.image.path.parent / f"sending-{peer}"
     try:
         try:
@@ -82,15 +85,12 @@ async def send_snapshot(node: Side, reactor: Reactor, storage: DiskShardStorage,
         async with stream:
             await _send(stream, directory, contents, partial(node.sending_snapshots.__setitem__, peer))
         node.on_snapshot_brought(peer, contents.meta)
-        await trio.sleep(1.0)
+        return True
     except (OSError, GreetingError, RedraftError, trio.TooSlowError) as error:
         reason = reason_of(error) or "it took too long"
         node.often.warning(log, peer, "the snapshot for node %d did not arrive: %s", peer, reason)
-        await trio.sleep(0.5)
-        node.on_snapshot_failed(peer)
+        return False
     finally:
-        node.flusher.needed_behind.pop(peer, None)
-        node.sending_snapshots.pop(peer, None)
         shutil.rmtree(directory, ignore_errors=True)
         reactor.wake()
 
@@ -106,8 +106,8 @@ async def _send(
 ) -> None:
     """`progress` is told how many bytes of the files have left, and how many there are."""
     head = msgspec.msgpack.encode(contents)
-    await stream.send_all(_LENGTH.pack(len(head)) + head)
     with trio.fail_after(ANSWER_SECONDS):
+        await stream.send_all(_LENGTH.pack(len(head)) + head)
         held = await read_reply(stream)
     if not _fits(held, contents):
         raise GreetingError("it cannot have what it says that it has")
@@ -117,7 +117,8 @@ async def _send(
             source.seek(there)
             while chunk := source.read(CHUNK_BYTES):
                 progress((sent, whole))
-                await stream.send_all(chunk)
+                with trio.fail_after(STALL_SECONDS):
+                    await stream.send_all(chunk)
                 sent += len(chunk)
     progress((whole, whole))
     with trio.fail_after(ANSWER_SECONDS):

@@ -3,6 +3,10 @@
 Beyond `most`, images that nobody uses are closed, those first that were used longest ago. They are opened again when
 they are needed, which takes 30 ms or more.
 
+An image that is in use stays open beyond the limit, and a snapshot's copy is not counted. These are few: a node flushes
+four shards and sends four snapshots at a time (`server.snapshot_queue`), and each other node sends it one. Digests have
+no limit of their own: each client that waits for REDRAFT DIGEST holds one image open.
+
 Thread safety: whoever opens, closes or counts uses holds `lock`.
 """
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from itertools import pairwise
+from unittest import mock
 
 from support.fleet import RAFT_TICK_MS, Fleet, say
 
@@ -59,3 +60,28 @@ def test_who_leads_next_applies_what_it_has_missed_over_many_ticks_as_well() -> 
     assert has[-1] == WRITES
     assert max(later - now for now, later in pairwise(has)) <= 4
     assert raft.term == fleet[1].node.shard.raft.term == 2
+
+
+def test_a_snapshot_may_wait_for_its_turn_for_minutes() -> None:
+    """Nobody stands for election meanwhile, the log is let go, and the leader goes on asking for the snapshot."""
+    fleet = Fleet(log_retain_entries=0)
+    fleet.elect()
+    leader, client = fleet[1].node, fleet[1].connect()
+    term = leader.shard.raft.term
+
+    def write_and_flush() -> None:
+        say(fleet, client, "INCR n")
+        leader.flusher.run_to_end()
+
+    fleet.cut(3)
+    write_and_flush()
+    with mock.patch.object(fleet, "_carry_snapshots"):
+        fleet.heal()
+        fleet.pass_time(120_000)
+        write_and_flush()
+        assert leader.shard.raft._log.first_index > leader.shard.applied.index
+        assert set(leader.wanting_snapshot) == {3}
+        leader.wanting_snapshot.clear()
+    fleet.pass_time(5 * RAFT_TICK_MS)
+    assert fleet[3].node.shard.applied.index == leader.shard.applied.index
+    assert {world.node.shard.raft.term for world in fleet.worlds.values()} == {term}
