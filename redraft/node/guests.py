@@ -25,6 +25,7 @@ from redraft.node.frames import FrameError
 from redraft.node.links import MOST_FRAME_BYTES
 from redraft.node.peers import Answer, Interrupt, Request, refusal
 from redraft.node.session import ReplyMode, Session
+from redraft.node.split import AGAIN
 from redraft.resp.encoder import encode
 from redraft.resp.parser import Limits, RequestParser
 from redraft.slots import key_slot
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from redraft.node.exec import Exec
     from redraft.node.forwarding import Forwarding
     from redraft.node.leadership import Leadership
+    from redraft.node.pause import Pause
     from redraft.node.peers import Peers
     from redraft.node.room import Room
     from redraft.node.router import Router
@@ -66,6 +68,7 @@ class Host(Protocol):
     exec: Exec
     forwarding: Forwarding
     leadership: Leadership
+    pause: Pause
     peers: Peers
     place: int
     room: Room
@@ -145,7 +148,11 @@ class Guests:
                 guest.reply(errors.exec_aborted_by(error))
             else:
                 guest.begin_multi(queued)
-                guest.reply(node.exec.execute(guest, node.leadership.permission()))
+                if node.pause.in_force:  # the router puts it off, as it does with single commands
+                    node.turns.begin()
+                    node.router.route(guest, [AGAIN], None, node.leadership.permission())
+                else:
+                    guest.reply(node.exec.execute(guest, node.leadership.permission()))
         else:
             node.turns.begin()
             node.router.route(guest, commands, packed, node.leadership.permission())
@@ -251,7 +258,8 @@ class Guests:
                 self._is_done(guest) or guest.segments or self._node.blocking.follows(asked[1].token)
             ):
                 continue
-            if asked is not None and self._node.forwarding.is_held(guest) and not guest.out:
+            is_held = guest.multi is not None or self._node.forwarding.is_held(guest)  # its EXEC may be paused
+            if asked is not None and is_held and not guest.out:
                 self._node.peers.send_answer(sender, refusal(asked[1]))
             self._close(sender, number)
 

@@ -2,6 +2,8 @@
 
 A session that must wait is blocked with its command in its backlog, and goes on when the pause ends. No key is removed
 meanwhile because its time is over (`reaper`): to readers it is gone all the same.
+
+Guests are put off like clients, so a leader's pause also holds the commands and transactions that other nodes forward.
 """
 
 from __future__ import annotations

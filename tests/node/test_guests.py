@@ -7,7 +7,7 @@ import pytest
 from redraft.ids import NodeId
 from redraft.node.peers import Request, decode_frame
 from redraft.shard.entry import pack
-from support.fleet import Fleet, say
+from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.processes import ReplyError
 from support.shards import fleet_of_four
 
@@ -90,3 +90,50 @@ def test_a_guest_of_a_further_shard_is_answered_though_that_shard_has_nothing_el
     leader.connect()("CLIENT UNPAUSE")
     answers = [answer.data for _, data in leader.frames for answer in decode_frame(data).answers]
     assert answers == [b"$-1\r\n" * 40]
+
+
+def paused_fleet(mode: str) -> Fleet:
+    """Three nodes, of which the first leads and pauses its clients."""
+    fleet = Fleet()
+    fleet.elect()
+    assert say(fleet, fleet[1].connect(), f"CLIENT PAUSE 100000 {mode}") == [b"OK"]
+    return fleet
+
+
+@pytest.mark.parametrize("mode", ["WRITE", "ALL"])
+@pytest.mark.parametrize(
+    ("lines", "last"), [(["INCR n"], 1), (["MULTI", "INCR n", "SELECT 1", "INCR n", "EXEC"], [1, b"OK", 1])]
+)
+def test_the_leaders_pause_holds_the_writes_that_other_nodes_forward(mode: str, lines: list[str], last: object) -> None:
+    fleet = paused_fleet(mode)
+    client, applied = fleet[2].connect(), fleet[1].node.shard.applied.index
+    assert len(say(fleet, client, *lines)) == len(lines) - 1
+    assert fleet[1].node.shard.applied.index == applied
+    say(fleet, fleet[1].connect(), "CLIENT UNPAUSE")
+    assert client.replies() == [last]
+
+
+@pytest.mark.parametrize(("mode", "replies"), [("WRITE", [[None]]), ("ALL", [])])
+def test_only_a_pause_of_all_holds_a_forwarded_transaction_that_reads(mode: str, replies: list[object]) -> None:
+    fleet = paused_fleet(mode)
+    assert say(fleet, fleet[2].connect(), "MULTI", "GET k", "EXEC") == [b"OK", b"QUEUED", *replies]
+
+
+def test_a_paused_transaction_fails_if_its_watched_key_is_changed_before_it_goes_on() -> None:
+    fleet = paused_fleet("WRITE")
+    client, other = fleet[2].connect(), fleet[1].connect()
+    assert say(fleet, client, "WATCH k") + say(fleet, other, "SET k theirs") == [b"OK"]
+    assert say(fleet, client, "MULTI", "SET k mine", "EXEC") == [b"OK", b"QUEUED"]
+    say(fleet, fleet[1].connect(), "CLIENT UNPAUSE")
+    assert client.replies() + say(fleet, client, "GET k") == [None, b"theirs"]
+
+
+def test_a_paused_transaction_goes_to_the_next_leader() -> None:
+    fleet = paused_fleet("WRITE")
+    client, leader = fleet[2].connect(), fleet[1].node
+    assert say(fleet, client, "MULTI", "INCR n", "EXEC") == [b"OK", b"QUEUED"]
+    leader.leadership.hand_over(leader.shard.raft, NodeId(3))
+    fleet.pass_time(2 * RAFT_TICK_MS)
+    assert client.replies() == [[1]]
+    leader.pause.end()
+    assert say(fleet, client, "GET n") == [b"1"]

@@ -172,6 +172,31 @@ def test_a_guest_stays_with_its_shard_when_it_watches_a_key_that_has_left() -> N
     assert say(fleet, client, "MULTI", f"INCR {KEY}", "EXEC") == [b"OK", b"QUEUED", None]
 
 
+@pytest.mark.parametrize(
+    ("pipeline", "outcome", "value"),
+    [
+        (f"MULTI,INCR {KEY},EXEC", "[1]", b"1"),
+        (f"MULTI,INCR {KEY},INCR {OTHER},EXEC", "CROSSSLOT", None),
+    ],
+)
+def test_a_paused_transaction_of_a_guest_follows_its_keys(pipeline: str, outcome: str, value: bytes | None) -> None:
+    fleet = fleet_of_four()
+    client = fleet[3].connect()
+    *queued, last = pipeline.split(",")
+    say(fleet, client, *queued)
+    move_during_a_pause(fleet, (client, last))
+    assert str(*client.replies()).startswith(outcome)
+    assert say(fleet, client, f"GET {KEY}") == [value]
+
+
+def test_a_paused_transaction_of_a_guest_fails_when_its_watched_key_has_left() -> None:
+    fleet = fleet_of_four()
+    client = fleet[3].connect()
+    say(fleet, client, f"WATCH {KEY}", "MULTI", f"INCR {KEY}")
+    move_during_a_pause(fleet, (client, "EXEC"))
+    assert client.replies() + say(fleet, client, f"GET {KEY}") == [None, None]
+
+
 def test_guests_of_two_shards_are_both_answered_when_their_keys_have_gone_to_a_third() -> None:
     fleet = fleet_of_four()
     last = fleet[2].node.sides[3]
