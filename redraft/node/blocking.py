@@ -192,11 +192,7 @@ class Blocking:
         for token, call in self._calls.items():
             if call.command is None or call.command.kind is not Kind.DATA_WRITE or token in self._following:
                 continue
-            try:
-                positions = call.command.key_positions(call.argv)
-            except CommandError:
-                continue  # it will be refused
-            if len({key_slot(call.argv[each]) in slots for each in positions}) > 1:
+            if len({slot in slots for slot in _slots(call)}) > 1:
                 self._log_end(token, b"CHANGE")
 
     def _was_parted(self, token: int, reply: Any) -> bool:
@@ -365,6 +361,8 @@ class Blocking:
         is_told = leader is not None and leader.transferee == NO_NODE  # else the entry would be refused
         if token == 0 or not is_told or token in self._following or (waiter is not None and waiter.local):
             return False
+        if shard.closed and not shard.closed.isdisjoint(_slots(self._calls.get(token))):
+            return False  # a seal is on its way, which ends the wait before the entry could
         argv = [b"REDRAFT", b"UNBLOCK", b"%d" % token, b"ERROR" if by_error else b"TIMEOUT"]
         shard.add_write(asker.taker_of(shard.batch), self._unblock_command, argv, 0)
         self._node.stir()
@@ -405,6 +403,16 @@ def end_early(desk: Desk, session: Session, *, by_error: bool) -> bool:
     else:
         desk.unblock(session, CommandError(errors.UNBLOCKED))
     return True
+
+
+def _slots(call: BlockedCall | None) -> set[int]:
+    """The slots of the keys that a command names, if it was executed here."""
+    if call is None or call.command is None:
+        return set()
+    try:
+        return {key_slot(call.argv[each]) for each in call.command.key_positions(call.argv)}
+    except CommandError:
+        return set()  # it will be refused
 
 
 def _declared(node: Host, name: bytes) -> Command:

@@ -47,6 +47,7 @@ from redraft.node.slot_map import SHUT, slots_by_log
 from redraft.node.spread import Again, PutTogether, Share, Spreads, by_keys, for_all, is_for_all
 from redraft.node.weaving import Weaving
 from redraft.resp.encoder import encode
+from redraft.resp.reply import NIL_ARRAY
 from redraft.slots import key_slot, slots_of
 
 if TYPE_CHECKING:
@@ -258,9 +259,29 @@ class Switch:
 
     def _await_owner(self, session: Session, argv: list[bytes]) -> None:
         """Look at nothing more of a session until the slot that its next command wants is somebody's, or each shard has
-        a leader."""
+        a leader. If that command may block, CLIENT UNBLOCK ends it meanwhile: a seal brings blocked clients here."""
         self._held_until_ms[session] = self._node.steady_ms + (LEADERS_MS if self._asks_for_leaders(argv) else HOLD_MS)
-        self._node.desk.block(session, Blocked("leader", on_cancel=lambda: self._forget(session)))
+        blocked = Blocked("leader", on_cancel=lambda: self._forget(session))
+        command = self._maybe_command(session, argv)
+        if command is not None and session.multi is None and command.blocks(argv):
+            blocked.on_timeout = partial(self._end_wait, session, NIL_ARRAY)
+            blocked.on_error = partial(self._end_wait, session, CommandError(errors.UNBLOCKED))
+        self._node.desk.block(session, blocked)
+
+    def _maybe_command(self, session: Session, argv: list[bytes]) -> Command | None:
+        command = self._node.table.maybe_called(argv)
+        if command is None and session.is_guest:  # names and levels are looked at where the client is
+            return self._node.table.find(argv[0])
+        return command
+
+    def _end_wait(self, session: Session, reply: object) -> None:
+        """Answer a blocking command that waits for its slot, in place of executing it."""
+        if session.killed:
+            return  # it is about to be closed, and its backlog may be gone
+        self._forget(session)
+        session.backlog.popleft()
+        session.wait_began_ms = 0
+        self._node.desk.unblock(session, reply)
 
     def _forget(self, session: Session) -> None:
         self._held_until_ms.pop(session, None)

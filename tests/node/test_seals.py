@@ -16,6 +16,7 @@ from redraft.node.side import Side
 from redraft.shard.entry import pack
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
+from support.processes import ReplyError
 from support.shards import WorldOfFew, WorldOfOne, finish_moves, fleet_of_four, know_each_other
 from support.world import Client
 
@@ -320,3 +321,67 @@ def test_a_sort_by_way_of_a_node_that_knows_of_no_split_takes_no_key_that_has_le
         assert say(fleet, sorting, f"SORT {KEY} GET * STORE {OTHER}") == []
     fleet.pass_time(10 * RAFT_TICK_MS)
     assert str(*sorting.replies()).startswith("CROSSSLOT")
+
+
+UNBLOCKED = ReplyError("UNBLOCKED client unblocked via CLIENT UNBLOCK")
+
+
+def seal(fleet: Fleet) -> None:
+    """The first shard's leader shuts the slot, and puts the seal into its batch. The move goes no further."""
+    source = fleet[1].node
+    source.shard.closed |= {SLOT}
+    source.follow_slots()
+    put(source, b"SEAL", b"1", SLOTS, b"0-4095")
+
+
+def unseal(fleet: Fleet) -> None:
+    source = fleet[1].node
+    put(source, b"UNSEAL", b"1")
+    source.shard.closed -= {SLOT}
+    source.follow_slots()
+    fleet.pass_time(2 * RAFT_TICK_MS)
+
+
+@pytest.mark.parametrize("node", [1, 3])
+@pytest.mark.parametrize("line", [f"BLPOP {KEY} 0", f"XREAD BLOCK 0 STREAMS {KEY} $"])
+@pytest.mark.parametrize(("reason", "reply"), [("TIMEOUT", None), ("ERROR", UNBLOCKED)])
+def test_a_client_is_unblocked_while_its_slot_is_shut(node: int, line: str, reason: str, reply: object) -> None:
+    fleet = fleet_of_four()
+    waiting, other = fleet[node].connect(), fleet[node].connect()
+    assert say(fleet, waiting, line, "PING") == []
+    seal(fleet)
+    fleet.settle()
+    assert say(fleet, other, f"CLIENT UNBLOCK {waiting.id} {reason}") == [1]
+    assert waiting.replies() == [reply, b"PONG"]
+    unseal(fleet)
+    assert say(fleet, other, f"RPUSH {KEY} element", f"LLEN {KEY}") == [1, 1]
+    assert waiting.replies() == []
+
+
+def test_a_client_is_unblocked_while_the_seal_of_its_slot_is_on_its_way() -> None:
+    """An entry behind the seal would find no wait to end."""
+    fleet = fleet_of_four()
+    waiting, other = fleet[1].connect(), fleet[1].connect()
+    assert say(fleet, waiting, f"BLPOP {KEY} 0") == []
+    seal(fleet)
+    assert say(fleet, other, f"CLIENT UNBLOCK {waiting.id}") == [1]
+    assert waiting.replies() == [None]
+
+
+def test_an_xread_is_unblocked_at_the_leader_for_a_node_without_the_shard_while_its_slot_is_shut(apart: Fleet) -> None:
+    waiting, other = apart[4].connect(), apart[4].connect()
+    assert say(apart, waiting, f"XREAD BLOCK 0 STREAMS {KEY} $") == []
+    seal(apart)
+    apart.settle()
+    assert say(apart, other, f"CLIENT UNBLOCK {waiting.id}") == [1]
+    assert waiting.replies() == [None]
+
+
+@pytest.mark.parametrize("lines", [[f"GET {KEY}"], ["MULTI", f"BLPOP {KEY} 0"]])
+def test_there_is_nothing_to_unblock_in_a_client_that_only_waits_for_a_slot(lines: list[str]) -> None:
+    fleet = fleet_of_four()
+    waiting, other = fleet[1].connect(), fleet[1].connect()
+    seal(fleet)
+    assert len(say(fleet, waiting, *lines)) == len(lines) - 1
+    assert say(fleet, other, f"CLIENT UNBLOCK {waiting.id}") == [0]
+    assert waiting.replies() == []
