@@ -729,8 +729,13 @@ class Machine:
             self.events.at(self.clock.true_ns(deadline_ns), self._timer, self.life)
 
     def _tell_progress(self, life: int) -> None:
+        """The tick has ended in true time. If the node has gone to sleep, what it expects then still holds."""
         if life == self.life and not self.paused:
-            self.node.liveness.on_progress()
+            liveness, now_ns = self.node.liveness, self.clock.outside_ns()
+            expected_ns = liveness.board.pulse_for(self.id, now_ns).progress
+            liveness.on_progress()
+            if expected_ns > self.clock.shown_ns():
+                liveness.expect_progress(expected_ns)
 
     def _background(self, life: int) -> None:
         if life == self.life:

@@ -244,3 +244,21 @@ def test_a_leader_that_is_held_up_at_the_end_of_its_tick_keeps_its_lead(monkeypa
     group.cluster.run(7 * SECOND)
     assert not spent
     assert group.leads_still()
+
+
+def test_a_node_that_sleeps_after_a_tick_whose_end_took_time_is_not_held_up(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The simulator told the pulse of the tick's end later, and so took back for how long the node meant to sleep."""
+    group = Group()
+    group.cluster.run(5 * SECOND)
+    machine = group.leader
+    node, end_tick = machine.node, machine.node.end_tick
+    assert node.resting.ticks_to_due() > 1
+
+    def slow_end(*, idle: bool) -> None:
+        end_tick(idle=idle)
+        machine.clock.spend(MS)
+
+    monkeypatch.setattr(node, "end_tick", slow_end)
+    for _ in range(200):
+        group.cluster.run(10 * MS)
+        assert not node.liveness.board.pulse_for(group.followers[0].id, machine.clock.outside_ns()).excuses
