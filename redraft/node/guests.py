@@ -86,6 +86,10 @@ def _too_large(request: Request) -> bytes:
     return encode(CommandError(TOO_LARGE), request.protocol) * count
 
 
+def _is_paused(guest: Session) -> bool:
+    return guest.blocked is not None and guest.blocked.kind == "pause"
+
+
 class Guests:
     """The guests that one node keeps for one shard."""
 
@@ -212,7 +216,10 @@ class Guests:
         """The wait of a guest's command shall end early, if it has not ended."""
         guest = self._guests.get((sender, interrupt.session))
         if guest is not None and guest in self._unanswered and self._unanswered[guest][1].number == interrupt.number:
-            end_early(self._node.desk, guest, by_error=interrupt.by_error)
+            if _is_paused(guest):
+                self.refuse(guest)  # its wait has not begun, so its own node ends it
+            else:
+                end_early(self._node.desk, guest, by_error=interrupt.by_error)
 
     def refuse(self, guest: Session) -> bool:
         """Refuse a guest's request, of which nothing has taken effect, so that its node sends it again. Returns False
@@ -258,7 +265,8 @@ class Guests:
                 self._is_done(guest) or guest.segments or self._node.blocking.follows(asked[1].token)
             ):
                 continue
-            is_held = guest.multi is not None or self._node.forwarding.is_held(guest)  # its EXEC may be paused
+            # A guest that still has its queue has not begun its EXEC, whatever it waits for.
+            is_held = _is_paused(guest) or guest.multi is not None or self._node.forwarding.is_held(guest)
             if asked is not None and is_held and not guest.out:
                 self._node.peers.send_answer(sender, refusal(asked[1]))
             self._close(sender, number)

@@ -4,6 +4,7 @@ A session that must wait is blocked with its command in its backlog, and goes on
 meanwhile because its time is over (`reaper`): to readers it is gone all the same.
 
 Guests are put off like clients, so a leader's pause also holds the commands and transactions that other nodes forward.
+If it ceases to lead meanwhile, it refuses the requests that it has not begun, and they go to the next leader.
 """
 
 from __future__ import annotations

@@ -128,12 +128,27 @@ def test_a_paused_transaction_fails_if_its_watched_key_is_changed_before_it_goes
     assert client.replies() + say(fleet, client, "GET k") == [None, b"theirs"]
 
 
-def test_a_paused_transaction_goes_to_the_next_leader() -> None:
+@pytest.mark.parametrize(
+    ("lines", "replies"),
+    [(["INCR n"], [1]), (["INCR n", "INCRBY n 0"], [1, 1]), (["MULTI", "INCR n", "EXEC"], [b"OK", b"QUEUED", [1]])],
+)
+def test_paused_writes_go_to_the_next_leader(lines: list[str], replies: list[object]) -> None:
     fleet = paused_fleet("WRITE")
     client, leader = fleet[2].connect(), fleet[1].node
-    assert say(fleet, client, "MULTI", "INCR n", "EXEC") == [b"OK", b"QUEUED"]
+    early = say(fleet, client, *lines)
+    assert len(early) < len(lines)
     leader.leadership.hand_over(leader.shard.raft, NodeId(3))
     fleet.pass_time(2 * RAFT_TICK_MS)
-    assert client.replies() == [[1]]
+    assert early + client.replies() == replies
     leader.pause.end()
     assert say(fleet, client, "GET n") == [b"1"]
+
+
+def test_a_client_is_unblocked_while_the_leaders_pause_holds_its_command() -> None:
+    fleet = paused_fleet("WRITE")
+    waiting, other = fleet[2].connect(), fleet[2].connect()
+    assert say(fleet, waiting, "BLPOP list 0") == []
+    assert say(fleet, other, f"CLIENT UNBLOCK {waiting.id}") == [1]
+    assert waiting.replies() == [None]
+    say(fleet, fleet[1].connect(), "CLIENT UNPAUSE")
+    assert say(fleet, other, "RPUSH list element", "LLEN list") == [1, 1]
