@@ -85,6 +85,48 @@ def test_a_damaged_length_before_whole_records_is_not_taken_for_the_end(tmp_path
     assert store.is_cut(backup)
 
 
+def segment_that_ends_with(store: Store, value: bytes) -> tuple[Path, int]:
+    """A segment whose second and last record has a client's value, and where that record begins."""
+    writer = LogWriter(store, 1)
+    writer.begin_at(Index(1))
+    writer.add(entries(1, 2))
+    (segment,) = store.segments(1)
+    end = segment.stat().st_size
+    writer.add([Entry(Index(3), Term(1), data=value), *entries(4, 5)])
+    return segment, end
+
+
+@pytest.mark.parametrize("zeros", [0, 20, 50])
+def test_a_record_in_a_clients_value_does_not_make_damage_of_a_cut(tmp_path: Path, zeros: int) -> None:
+    other, _ = segment_that_ends_with(Store(tmp_path / "other", makes=True), b"")
+    store = Store(tmp_path / "store", makes=True)
+    backup = backup_of(store, "1", 0)
+    segment, _ = segment_that_ends_with(store, other.read_bytes() + b"x" * 100)
+    segment.write_bytes(segment.read_bytes()[:-50] + bytes(zeros))
+    assert list(store.damage_of_log()) == []
+    assert not store.is_cut(backup)
+
+
+def test_a_value_full_of_heads_does_not_make_the_search_for_records_quadratic(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store = Store(tmp_path)
+    value = ((20_000).to_bytes(4, "big") + b"crc!\x91\x94") * 4000
+    segment, end = segment_that_ends_with(store, value)
+    data = segment.read_bytes()
+    segment.write_bytes(data[:end] + bytes(8) + data[end + 8 :])
+    sizes: list[int] = []
+    crc32 = zlib.crc32
+
+    def counted(piece: bytes) -> int:
+        sizes.append(len(piece))
+        return crc32(piece)
+
+    monkeypatch.setattr(zlib, "crc32", counted)
+    list(store.damage_of_log())
+    assert sum(sizes) < 100 * len(data)
+
+
 @pytest.mark.parametrize("how", ["gap", "damage"])
 def test_all_shards_can_be_restored_until_the_first_log_is_cut(tmp_path: Path, how: str) -> None:
     store = Store(tmp_path)

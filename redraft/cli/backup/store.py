@@ -58,6 +58,9 @@ _NAME = "%Y%m%dT%H%M%SZ"
 _RECORD = struct.Struct(">II")
 _RECORD_BEGINNING = re.compile(rb"(?=.{8}(?:[\x91-\x9f]|\xdc..|\xdd....)\x94)", re.DOTALL)
 """Where a record may begin: behind its head, msgpack opens a list, and in that an entry of four fields."""
+_MOST_PASSES = 64
+"""The search for a record computes checksums of at most so many times the bytes that it searches. A client's value may
+look like the beginning of a long record at every tenth byte."""
 _entries = msgspec.msgpack.Decoder(list[Entry])
 
 
@@ -444,17 +447,34 @@ def _damaged_after(path: Path, *, is_last: bool = True) -> int:
         file.seek(end)
         rest = file.read()
     size = _RECORD.unpack_from(rest)[0] if len(rest) >= _RECORD.size else 0
-    is_cut_off = (not size or _RECORD.size + size >= len(rest)) and not _has_record(rest[1:])
-    return -1 if not rest or (is_last and is_cut_off) else end
+    is_at_end = not size or _RECORD.size + size >= len(rest)
+    is_cut_off = is_last and is_at_end and (_breaks_off(rest) or not _may_have_record(rest[1:]))
+    return -1 if not rest or is_cut_off else end
 
 
-def _has_record(data: bytes) -> bool:
-    """Whether a whole record stands anywhere in some bytes. None does behind one that was still being written."""
+def _breaks_off(data: bytes) -> bool:
+    """Whether some bytes are the beginning of one record, and then zeros at most. Its entries tell that by their own
+    lengths, so a client's value is not taken for a further record."""
+    if not _RECORD_BEGINNING.match(data):
+        return False
+    try:
+        _entries.decode(data[_RECORD.size :].rstrip(b"\0"))
+    except msgspec.DecodeError as error:
+        return str(error) == "Input data was truncated"  # msgspec has no type for it
+    return False
+
+
+def _may_have_record(data: bytes) -> bool:
+    """Whether a whole record stands anywhere in some bytes, or it takes too long to rule that out. None does behind one
+    that was still being written."""
+    left_bytes = _MOST_PASSES * len(data)
     for found in _RECORD_BEGINNING.finditer(data):
         size, crc = _RECORD.unpack_from(data, found.start())
         begin = found.start() + _RECORD.size
-        if 0 < size <= len(data) - begin and zlib.crc32(memoryview(data)[begin : begin + size]) == crc:
-            return True
+        if 0 < size <= len(data) - begin:
+            left_bytes -= size
+            if left_bytes < 0 or zlib.crc32(memoryview(data)[begin : begin + size]) == crc:
+                return True
     return False
 
 
