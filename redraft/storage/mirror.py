@@ -72,6 +72,7 @@ class Mirror:
         RocksDB passes in silence over a file of its write-ahead log that is gone, over zeroed blocks, and over a sorted
         file that an older manifest does not name; its latest sequence number is right all the same. But each write has
         a number, and a database that is only read keeps in one memtable all writes that no sorted file has.
+        The deletion of an empty range takes a number too, and would count as missing: nobody may write one.
         """
         with Mirror(self.path, "sorted files of", only_sorted=True) as sorted_files:
             flushed: int = sorted_files.db.latest_sequence_number()
