@@ -85,6 +85,21 @@ def test_a_damaged_length_before_whole_records_is_not_taken_for_the_end(tmp_path
     assert store.is_cut(backup)
 
 
+def test_a_writer_that_meets_damage_says_so_and_keeps_what_stands_behind_it(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    store = Store(tmp_path)
+    segment, _ = segment_that_ends_with(store, b"value")
+    damaged = b"\xff" + segment.read_bytes()[1:]
+    segment.write_bytes(damaged)
+    writer = LogWriter(store, 1)
+    (kept,) = segment.parent.glob("*.damaged-*")
+    assert kept.read_bytes() == damaged
+    assert str(kept) in capsys.readouterr().err
+    writer.add(entries(1, 5))
+    assert (list(store.entries(1, 1)), list(store.damage_of_log())) == (entries(1, 5), [])
+
+
 def segment_that_ends_with(store: Store, value: bytes) -> tuple[Path, int]:
     """A segment whose second and last record has a client's value, and where that record begins."""
     writer = LogWriter(store, 1)

@@ -4,6 +4,7 @@
 20261223T210500Z.json       a backup: what it is of, and its files. Without this file a backup does not exist yet
 files/1/000012.sst-CRC      files of shard 1, each once, however many backups it belongs to
 log/1/00000000000000012345  entries of shard 1 from that index on, in records: length, CRC-32, msgpack
+log/1/….damaged-CRC         a copy of a damaged segment, made before its entries were fetched again
 log/1.1/…                   entries of its next history
 ```
 
@@ -24,6 +25,7 @@ import fcntl
 import os
 import re
 import struct
+import sys
 import time
 import zlib
 from collections.abc import Iterable, Iterator
@@ -302,6 +304,13 @@ class Store:
         """The files with entries of a shard, in order."""
         return sorted(path for path in self.log_path(shard, history).glob("*") if path.name.isdecimal())
 
+    def keep_damaged(self, segment: Path) -> Path:
+        """Copy a damaged segment to a name that nothing reads or removes, and return that. The node may not have the
+        entries behind the damage any more."""
+        kept = segment.with_name(f"{segment.name}.damaged-{crc_of(segment):08x}")
+        self._write(kept, [segment.read_bytes()])
+        return kept
+
     def entries(self, shard: int, first: int, history: int = 0) -> Iterator[Entry]:
         """The entries of a shard from an index on, as far as there is no gap. A record that is cut off or damaged is
         the end."""
@@ -389,7 +398,12 @@ class LogWriter:
             self.next = Index(int(self._path.name))
             for end, entries in _records(self._path):  # noqa: B007
                 self.next = Index(entries[-1].index + 1)
-            os.truncate(self._path, end)  # what was being written when the power failed
+            if _damaged_after(self._path) >= 0:
+                kept = store.keep_damaged(self._path)
+                print(
+                    f"redraft: entries from {self.next} on are damaged, and fetched again: see {kept}", file=sys.stderr
+                )
+            os.truncate(self._path, end)  # that, or what was being written when the power failed
             before = Index(self.next - 1)
             self.last = next(map(Last.of, store.entries(shard, before, history)), Last(before))
             if not store.mirror.can_lock:
