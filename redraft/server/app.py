@@ -249,7 +249,10 @@ class App:
             def start(task: Callable[[], Awaitable[None]], *, ends_all: bool = True) -> None:
                 nursery.start_soon(self._guarded, nursery.cancel_scope, task, ends_all)
 
-            reactor.on_job = lambda job: start(lambda: run_job(node, reactor, job), ends_all=False)
+            def start_work(task: Callable[[], Awaitable[None]]) -> None:
+                start(reactor.share_with(task), ends_all=False)
+
+            reactor.on_job = lambda job: start_work(lambda: run_job(node, reactor, job))
             start(reactor.run)
             # Before anybody can read that the node is ready, and ask it to stop.
             listening = ExitStack()
@@ -259,9 +262,9 @@ class App:
             snapshots = SnapshotQueue(
                 lambda side, peer: send_snapshot(side, reactor, self._storages[side.shard.group], peer), reactor.wake
             )
-            reactor.on_wanting_snapshot = lambda side, peer: start(partial(snapshots.send, side, peer), ends_all=False)
-            node.carrier = self._migrations = Migrations(reactor, lambda task: start(task, ends_all=False))
-            node.copier = Copies(node, reactor, self._storages, lambda task: start(task, ends_all=False))
+            reactor.on_wanting_snapshot = lambda side, peer: start_work(partial(snapshots.send, side, peer))
+            node.carrier = self._migrations = Migrations(reactor, start_work)
+            node.copier = Copies(node, reactor, self._storages, start_work)
             for option, refusal in LISTENING.items():
                 self._settings.on_change(option, partial(self._listen_again, node, reactor, refusal))
             start(partial(keep_links, node, reactor))
@@ -269,7 +272,7 @@ class App:
             self._process.archive = Archive(node, reactor)
             start(self._process.archive.run)
             if http is not None:
-                start(partial(http.run, node, reactor), ends_all=False)
+                start_work(partial(http.run, node, reactor))
             announce(reactor.acceptor.listeners)
             supervisor.tell("READY=1")
 

@@ -4,7 +4,8 @@ Theory. A trio task for each connection costs 30 µs a request; one task that dr
 socket costs a third of it, and gathers the writes of all clients into one log entry and one fsync. So sockets are
 registered with an epoll of our own, and trio waits for the epoll's descriptor. A wake-up runs ticks as long as sockets
 stay ready, or are again within a moment: the way through trio's scheduler takes longer than a client that was answered
-needs to send its next command. At least every `SCHEDULE_NS` that way is taken, so that other tasks get their turn.
+needs to send its next command. At least every `SCHEDULE_NS` that way is taken, so that other tasks get their turn;
+more often while one of them has work under way (`share_with`).
 
 Persistence. An fsync of a fast disk (some hundred µs) is awaited inline, because a thread that comes back from its
 fsync must wait for the GIL; on a slow disk it runs in the persister thread, ticks go on, and writes gather
@@ -26,7 +27,7 @@ import select
 import socket
 import ssl
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 import trio
 
@@ -49,8 +50,11 @@ log = logging.getLogger("redraft.server")
 RECEIVE_LARGE_BYTES = 1024 * 1024
 """The size of a read after one that filled the smaller buffer: a large value is on its way."""
 EVENTS_A_TICK = 1024
-SCHEDULE_NS = 5_000_000
-"""The longest that ticks go on without a turn for trio's other tasks."""
+SCHEDULE_NS = 20_000_000
+"""The longest that ticks go on without a turn for trio's other tasks. A turn of theirs costs about as much as a tick,
+even when they have nothing to do."""
+SHARED_NS = 5_000_000
+"""As `SCHEDULE_NS`, while another task has work under way, such as a snapshot that gets on by a chunk a turn."""
 LINK_READS = 16
 """Reads of each link, of `RECEIVE_LARGE_BYTES`, before Raft's clock ticks."""
 MOST_BACKLOG = 1000
@@ -108,6 +112,8 @@ class Reactor:
         self._persisting = False
         self._has_started = False
         """Whether the last tick has given another task something to do that a client may wait for."""
+        self._sharing = 0
+        """How many other tasks have work under way."""
         self._persisted_ns = 0
         """When entries were last made durable."""
         self._exchanges_until_ns = 0
@@ -134,17 +140,30 @@ class Reactor:
         self._pauses.append((time.monotonic_ns() + int(seconds * 1e9), over))
         await over.wait()
 
+    def share_with(self, task: Callable[[], Awaitable[None]]) -> Callable[[], Awaitable[None]]:
+        """Keep turns short from now until a task has ended. Returns what to start in its place."""
+        self._sharing += 1
+
+        async def run() -> None:
+            try:
+                await task()
+            finally:
+                self._sharing -= 1
+
+        return run
+
     async def run(self) -> None:
         """Run ticks until `stopping`. Raises StorageError when the disk refuses."""
         try:
             while not self.stopping:
                 is_exchanging = not self._has_started and time.monotonic_ns() < self._exchanges_until_ns
                 await (trio.lowlevel.checkpoint() if is_exchanging else self._wait())
-                turn_ends_ns = time.monotonic_ns() + SCHEDULE_NS
+                began_ns = time.monotonic_ns()
                 events = self._next_events() if is_exchanging else self._epoll.poll(0, EVENTS_A_TICK)
                 while events is not None:
                     self.tick(events)
-                    goes_on = not self.stopping and time.monotonic_ns() < turn_ends_ns
+                    turn_ns = SHARED_NS if self._sharing else SCHEDULE_NS
+                    goes_on = not self.stopping and time.monotonic_ns() - began_ns < turn_ns
                     events = self._next_events() if goes_on else None
             await self._answer_all()
         finally:

@@ -21,7 +21,7 @@ from redraft.node.stopping import ShutdownRequest
 from redraft.server.connection import Connection
 from redraft.server.link_sockets import COPIED_BYTES, STUCK_SECONDS, OutgoingLink
 from redraft.server.listeners import bind_listeners
-from redraft.server.reactor import EXCHANGE_SECONDS, MOST_BACKLOG, SCHEDULE_NS, Reactor
+from redraft.server.reactor import EXCHANGE_SECONDS, MOST_BACKLOG, SCHEDULE_NS, SHARED_NS, Reactor
 from redraft.settings import Settings
 from redraft.shard.batch import Batch
 from support.world import World
@@ -540,6 +540,32 @@ async def test_only_a_node_that_exchanges_entries_and_has_begun_no_job_waits_for
     exchange.write(gap_ns)
     await exchange.run_until_idle()
     assert exchange.polls == polls
+
+
+async def test_turns_are_short_while_another_task_has_work_under_way(
+    house: House, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reactor, now_ns, turns_ns = house.reactor, [0], list[int]()
+    monkeypatch.setattr("redraft.server.reactor.time", SimpleNamespace(monotonic_ns=lambda: now_ns[0]))
+    monkeypatch.setattr(reactor, "_has_work", lambda: True)
+    monkeypatch.setattr(reactor, "tick", lambda events: now_ns.__setitem__(0, now_ns[0] + 1_000_000))
+
+    async def watch() -> None:
+        """Note how long the reactor's next turns are."""
+        turns_ns.clear()
+        while len(turns_ns) < 3:
+            before_ns = now_ns[0]
+            await trio.lowlevel.checkpoint()
+            if now_ns[0] > before_ns:
+                turns_ns.append(now_ns[0] - before_ns)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(reactor.run)
+        await reactor.share_with(watch)()
+        assert max(turns_ns) <= 2 * SHARED_NS  # trio may let the reactor go twice in a row
+        await watch()
+        assert min(turns_ns) >= SCHEDULE_NS
+        nursery.cancel_scope.cancel()
 
 
 def test_a_link_is_cut_when_it_holds_much_and_nothing_leaves_for_long(monkeypatch: pytest.MonkeyPatch) -> None:
