@@ -69,8 +69,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """Leave ten thousand tests out of each search for garbage."""
+    """Leave ten thousand tests out of each search for garbage, and search seldom."""
     gc.freeze()
+    gc.set_threshold(50_000)
     gc.enable()
 
 
