@@ -272,7 +272,7 @@ class App:
             self._process.archive = Archive(node, reactor)
             start(self._process.archive.run)
             if http is not None:
-                start_work(partial(http.run, node, reactor))
+                start_work(partial(http.run, node, reactor))  # turns stay short for good: a request takes many
             announce(reactor.acceptor.listeners)
             supervisor.tell("READY=1")
 

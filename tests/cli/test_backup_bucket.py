@@ -171,3 +171,18 @@ def test_an_upload_that_is_refused_is_said(client: Client, monkeypatch: pytest.M
     monkeypatch.setattr(client, "upload_file", refuse)
     with pytest.raises(UserError, match="s3://ours: Access Denied"):
         take("s3://ours", "a", b"one")
+
+
+def test_entries_that_are_fetched_again_after_damage_can_be_read(client: Client) -> None:
+    entries = [Entry(Index(index), Term(1)) for index in range(1, 8)]
+    with opened("s3://ours/log", makes=True) as store:
+        writer = LogWriter(store, 1)
+        writer.begin_at(Index(1))
+        writer.add(entries[:3])
+        writer.add(entries[3:])
+    (key,) = [key for key in client.objects if key.endswith("0001")]
+    client.objects[key] = b"\xff" + client.objects[key][1:]
+    with opened("s3://ours/log", makes=True) as store:
+        LogWriter(store, 1).add(entries)
+    with opened("s3://ours/log", makes=True) as store:
+        assert (list(store.entries(1, 1)), list(store.damage_of_log())) == (entries, [])

@@ -90,7 +90,8 @@ class Bucket(Mirror):
         self._here.add(path)
         if path.is_relative_to(self._directory / FILES):  # these are large, and nobody reads them soon
             self._let_go(path)
-        elif path.is_relative_to(self._directory / LOG):  # nothing is added to those before
+        elif path.is_relative_to(self._directory / LOG) and path.name.isdecimal():
+            # Nothing is added to the segments before this one.
             for each in [each for each in self._here if each.parent == path.parent and each.name < path.name]:
                 self._let_go(each)
 
