@@ -55,6 +55,9 @@ class Acceptor:
             epoll.register(fd, select.EPOLLIN)
         self._left_alone: list[int] = []
         """Listening sockets at which no connection could be accepted. Housekeeping tries them again."""
+        for listener in listeners:
+            for sock, peer in listener.early:
+                self._admit(sock, listener, peer)
 
     def look_at(self, fd: int) -> Connection | None:
         """Something has happened at a socket that is no client's yet. A client that is let in is returned where it may
@@ -101,18 +104,22 @@ class Acceptor:
                     self._leave_alone(listener, error)
                 return
             sock.setblocking(False)
-            is_full = self._clients() >= self._node.settings.maxclients
-            if listener.tls and is_full and not self._surplus.has_room():
-                # Nothing can be said to it before a handshake.
-                self._note_refused(TOO_MANY_CLIENTS, peer)
-                sock.close()
-            elif listener.tls:
-                addresses = prepare(sock, listener, peer, self._node.settings.tcp_keepalive)
-                self.handshakes.begin(sock, listener, peer, addresses)
-            elif not self._is_refused(sock, listener, peer):
-                addresses = prepare(sock, listener, peer, self._node.settings.tcp_keepalive)
-                self._epoll.register(sock.fileno(), select.EPOLLIN)
-                self.open(sock, addresses, unix=listener.unix)
+            self._admit(sock, listener, peer)
+
+    def _admit(self, sock: socket.socket, listener: Listener, peer: object) -> None:
+        """Let in a client that was accepted, begin its handshake, or refuse it."""
+        is_full = self._clients() >= self._node.settings.maxclients
+        if listener.tls and is_full and not self._surplus.has_room():
+            # Nothing can be said to it before a handshake.
+            self._note_refused(TOO_MANY_CLIENTS, peer)
+            sock.close()
+        elif listener.tls:
+            addresses = prepare(sock, listener, peer, self._node.settings.tcp_keepalive)
+            self.handshakes.begin(sock, listener, peer, addresses)
+        elif not self._is_refused(sock, listener, peer):
+            addresses = prepare(sock, listener, peer, self._node.settings.tcp_keepalive)
+            self._epoll.register(sock.fileno(), select.EPOLLIN)
+            self.open(sock, addresses, unix=listener.unix)
 
     def _clients(self) -> int:
         """The connections that `maxclients` bounds: other nodes' links are none of them."""

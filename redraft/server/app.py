@@ -49,11 +49,12 @@ from redraft.option_kinds import OptionError
 from redraft.raft.messages import ConfState, SnapshotMeta
 from redraft.server import garbage, supervisor
 from redraft.server.archive import Archive
+from redraft.server.callers import listen_for_members
 from redraft.server.certificates import Certificates
 from redraft.server.copies import Copies
 from redraft.server.descriptors import make_room
 from redraft.server.dialing import keep_links
-from redraft.server.first_start import members_to_found, open_directory
+from redraft.server.first_start import may_found_again, members_to_found, open_directory
 from redraft.server.listeners import announce, bind_listeners, own_address
 from redraft.server.migrations import Migrations
 from redraft.server.persistence import Persistence
@@ -120,6 +121,8 @@ class App:
         make_room(settings, opened)
         certificates = Certificates(settings)
         listeners = bind_listeners(settings)
+        if may_found_again(settings, members):
+            listeners = listen_for_members(listeners)
         http = _open_http(settings, certificates)
         bound = own_address(listeners, tls=settings.tls_cluster)
         with open_directory(

@@ -52,6 +52,8 @@ class Listener(NamedTuple):
     """The address of the option `bind` that it belongs to."""
     shared: bool = False
     """Whether other processes listen there, too."""
+    early: tuple[tuple[socket.socket, object], ...] = ()
+    """The clients that were accepted before there was a node (`callers`), each with its address."""
 
 
 class ByteSocket(Protocol):

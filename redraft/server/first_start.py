@@ -5,6 +5,7 @@ An empty directory may be new, or that of a node whose data is gone. A node that
 listed nodes (`node.founding`), and one that joins is given a new name; a node alone can ask nobody. So a node with a
 `cluster-secret`, which implies other nodes, founds a cluster alone only with `--bootstrap`: otherwise its usual command
 line would, on an emptied directory, quietly make a second cluster at the address of a member of the first.
+Where there is no secret, or `--bootstrap` was left in the command, it listens for the others first (`callers`).
 """
 
 from __future__ import annotations
@@ -53,6 +54,14 @@ def members_to_found(settings: Settings) -> dict[NodeId, str]:
     return members
 
 
+def may_found_again(settings: Settings, members: dict[NodeId, str]) -> bool:
+    """Whether this start would found a cluster alone, at a port that a member of another may have had. Raises
+    StorageError."""
+    is_alone = not (members or settings.join or settings.await_cluster)
+    is_allowed = settings.bootstrap or not settings.cluster_secret
+    return bool(is_alone and is_allowed and settings.port) and read_identity(Path(settings.dir)) is None
+
+
 def open_directory(
     settings: Settings,
     members: dict[NodeId, str],
@@ -90,7 +99,7 @@ def open_directory(
         log.warning("%s is of a node of a cluster already: %s is not asked", settings.dir, settings.join)
     if known is not None and settings.bootstrap:
         log.warning(
-            "%s is of a node already: --bootstrap says nothing; leave it out, or an emptied directory will found a "
+            "%s is of a node already: --bootstrap says nothing; leave it out, or an emptied directory may found a "
             "second cluster", settings.dir,
         )  # fmt: skip
     if settings.node_id and directory.identity.node_id != settings.node_id:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import shutil
+import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -18,6 +20,13 @@ from support.command_line import redraft, told
 from support.processes import Server, free_port
 
 PATIENCE_SECONDS = 120
+LISTENS_LONG = f"""
+from redraft.__main__ import main
+from redraft.server import callers
+callers.LISTEN_SECONDS = {PATIENCE_SECONDS}
+raise SystemExit(main())
+"""
+"""The command redraft, for a machine that is so busy that a node dials late."""
 
 
 class Nodes:
@@ -260,9 +269,29 @@ def test_a_copy_is_told_to_stop_and_who_is_of_another_cluster_does_not_count(nod
     again = Server(servers[2].directory, "--cluster-secret", "s", "--port", str(servers[2].port))
     assert again.wait() == 1
     assert "has no data: with --bootstrap this node is the first of a new cluster" in again.output
-    nodes.found("n3", "--port", str(servers[2].port))
+    nodes.start("n3", "--port", str(servers[2].port), "--initial-cluster", f"1=127.0.0.1:{servers[2].port}")
     row = asked(servers[0], "status")["nodes"][2]
     assert (row["answers"], row["state"], row["term"]) == (0, "of another cluster", None)
+
+
+@pytest.mark.parametrize("words", [(), ("--cluster-secret", "s", "--bootstrap")])
+def test_a_wiped_founder_that_is_started_by_its_old_command_founds_nothing(
+    nodes: Nodes, words: tuple[str, ...]
+) -> None:
+    command = ("--port", str(free_port()), *words)
+    first = Server(nodes.directory / "n1", *command).wait_ready()
+    second = Server(nodes.directory / "n2", *words[:2], "--join", f"127.0.0.1:{first.port}")
+    nodes.servers += [first, second]
+    wait_voters(first, 1, 2)
+    first.kill()
+    shutil.rmtree(first.directory)
+    again = subprocess.run(
+        [sys.executable, "-c", LISTENS_LONG, "server", "--dir", first.directory, *command],
+        capture_output=True, text=True, timeout=PATIENCE_SECONDS, check=False,
+    )  # fmt: skip
+    assert again.returncode == 1
+    assert "a node at 127.0.0.1 takes this address for a member of its cluster" in again.stderr
+    assert not first.directory.exists()
 
 
 def test_every_version_of_the_table_can_be_seen(watched: list[Server]) -> None:

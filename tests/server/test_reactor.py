@@ -18,7 +18,8 @@ from redraft.node.frames import Frames
 from redraft.node.replica import Persist
 from redraft.node.session import Session
 from redraft.node.stopping import ShutdownRequest
-from redraft.server.connection import Connection
+from redraft.server import callers
+from redraft.server.connection import Connection, Listener
 from redraft.server.link_sockets import COPIED_BYTES, STUCK_SECONDS, OutgoingLink
 from redraft.server.listeners import bind_listeners
 from redraft.server.reactor import EXCHANGE_SECONDS, MOST_BACKLOG, SCHEDULE_NS, SHARED_NS, Reactor
@@ -72,10 +73,10 @@ class SlowDisk:
 class House:
     """A reactor on a free port, its node, and its disk."""
 
-    def __init__(self) -> None:
+    def __init__(self, listeners: list[Listener] | None = None) -> None:
         self.world = World()
         self.disk = SlowDisk(self.world)
-        listeners = bind_listeners(Settings(port=0, bind="127.0.0.1"))
+        listeners = listeners or bind_listeners(Settings(port=0, bind="127.0.0.1"))
         self.address = listeners[0].socket.getsockname()
         self.reactor = Reactor(self.world.node, self.disk, listeners)  # type: ignore[arg-type]
 
@@ -118,6 +119,26 @@ async def test_reads_are_served_while_an_fsync_is_under_way(house: House, nurser
     assert await read(writer, 12) == b"+OK\r\n$1\r\n1\r\n"
     house.reactor.stopping = True
     house.reactor.wake()
+
+
+@pytest.mark.parametrize("most", [1, 256])
+async def test_clients_that_came_while_the_node_listened_for_members_are_served(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch, most: int
+) -> None:
+    monkeypatch.setattr(callers, "LISTEN_SECONDS", 0)
+    monkeypatch.setattr(callers, "MOST_CALLERS", most)
+    listeners = bind_listeners(Settings(port=0, bind="127.0.0.1"))
+    gone, hasty, slow = [await trio.open_tcp_stream(*listeners[0].socket.getsockname()) for _ in range(3)]
+    await gone.aclose()
+    await hasty.send_all(b"*2\r\n$4\r\nECHO\r\n$4\r\nPEER\r\n")
+    listeners = callers.listen_for_members(listeners)
+    assert len(listeners[0].early) == min(most, 3)
+    house = House(listeners)
+    nursery.start_soon(house.reactor.run)
+    async with hasty, slow:
+        await slow.send_all(b"PING\r\n")
+        assert (await read(hasty, 10), await read(slow, 7)) == (b"$4\r\nPEER\r\n", b"+PONG\r\n")
+    house.reactor.dispose()
 
 
 async def test_nothing_is_left_of_a_connection_that_is_closed(house: House, nursery: trio.Nursery) -> None:
