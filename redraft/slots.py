@@ -49,10 +49,19 @@ def may_have_tags(keys: Collection[bytes]) -> bool:
 
 
 def slots_of(keys: Collection[bytes]) -> Iterable[int]:
-    """The slot of each key, in a fifth of the time if none has a hash tag."""
-    if may_have_tags(keys):
-        return map(key_slot, keys)
-    return map((SLOT_COUNT - 1).__and__, map(crc_hqx, keys, repeat(0)))
+    """The slot of each key, in a fifth of the time if none has a hash tag, or all begin alike up to the end of theirs.
+
+    >>> [*slots_of([b"a{foo}1", b"a{foo}2"])], [*slots_of([b"{}1", b"{}2"])], [*slots_of([b"{foo}", b"{bar}"])]
+    ([12182, 12182], [12430, 237], [12182, 5061])
+    """
+    if not may_have_tags(keys):
+        return map((SLOT_COUNT - 1).__and__, map(crc_hqx, keys, repeat(0)))
+    first = next(iter(keys))
+    start = first.find(b"{")
+    end = first.find(b"}", start + 1)
+    if 0 <= start < end - 1 and all(map(bytes.startswith, keys, repeat(first[: end + 1]))):
+        return repeat(key_slot(first), len(keys))
+    return map(key_slot, keys)
 
 
 SlotRanges = tuple[tuple[int, int], ...]

@@ -254,6 +254,10 @@ class Command:
         """Whether the command may have `argc` arguments, its name included."""
         return argc == self.arity if self.arity > 0 else argc >= -self.arity
 
+    def goes_with_others(self, argv: list[bytes]) -> bool:
+        """Whether this call of a write may be executed, or passed on, together with those of other clients."""
+        return self.is_light and (self.joined is None or len(argv) == -self.arity)
+
     def blocks(self, argv: list[bytes]) -> bool:
         """Whether this call may wait: XREAD and XREADGROUP do so with BLOCK only."""
         return self.blocking and (BLOCKS_BY_OPTION not in self.traits or block_time_at(argv) > 0)

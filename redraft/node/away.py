@@ -140,12 +140,7 @@ class Away:
                 node.reads.take(session, commands, command)
             else:
                 return False
-        elif (
-            packed is not None
-            and command.is_light
-            and len(packed) <= MOST_SHARE_BYTES
-            and (command.joined is None or len(commands[0]) == -command.arity)
-        ):
+        elif packed is not None and len(packed) <= MOST_SHARE_BYTES and command.goes_with_others(commands[0]):
             node.bundles.take(session, command, commands, packed)
         else:
             self._forward_run(session, command, commands, packed)

@@ -56,6 +56,7 @@ from redraft.node.observer import Observer
 from redraft.node.pace import Pace, raft_config
 from redraft.node.pause import Pause
 from redraft.node.placing import Placing
+from redraft.node.pools import Pools
 from redraft.node.raft_clock import RaftClock
 from redraft.node.reads import Reads
 from redraft.node.reaper import Reaper
@@ -126,6 +127,7 @@ def new_node(settings: Settings, clock: Clock, random: Random, table: CommandTab
     node.receive = node.input.receive
     node.turns = Turns(settings, clock, node.desk, node.often, node.input.parse)
     node.spreads = Spreads(node)
+    node.pools = Pools(node)
     node.slices = Slices(clock, node.desk)
     node.channels = Channels(node)
     node.busy = Busy(node)

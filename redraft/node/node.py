@@ -97,7 +97,9 @@ class Node(Side):
         return persists
 
     def _hand_on(self) -> None:
-        """Execute the gathered reads, and forward the gathered writes and the held requests."""
+        """Divide the pools, execute the gathered reads, and forward the gathered writes and the held requests."""
+        if self.pools.gathered:
+            self.pools.begin()
         for side in self.visited:
             if side.crowd.gathered:
                 side.crowd.execute()
@@ -145,18 +147,19 @@ class Node(Side):
         if self.spreads.under_way:
             self.spreads.answer_finished()
         if self.switch is not None:
+            self.pools.answer_finished()
             self.moving.step()
 
     def has_rest(self) -> bool:
         """Whether work is left for the next tick: unfinished commands, published messages, or keys to move."""
-        desk = self.desk
-        return bool(desk.woken or desk.soon or self.turns.resting or self.slices.unfinished) or self.moving.is_held_up
+        left = self.desk.woken or self.desk.soon or self.turns.resting or self.slices.unfinished or self.pools.gathered
+        return bool(left) or self.moving.is_held_up
 
     def has_writes(self) -> bool:
         """Whether something waits to be proposed, and may be."""
         if self.loading or self.log_repair.is_under_way:
             return False
-        return True in [side.shard.may_propose() for side in self.visited]
+        return self.pools.has_writes or True in [side.shard.may_propose() for side in self.visited]
 
     def wants_tick(self) -> bool:
         """Whether another tick should follow at once."""
@@ -239,7 +242,7 @@ class Node(Side):
         self.slices.check()
         assert all(side.plain == self.is_plain() for side in self.sides)
         if not self.loading:
-            for part in (self.config, self.turns, self.memory, self.slot_map, self.spreads):
+            for part in (self.config, self.turns, self.memory, self.slot_map, self.spreads, self.pools):
                 part.check()
             for side in self.sides:
                 side.check_parts()

@@ -11,7 +11,7 @@ from redraft.node.command_figures import public
 from redraft.node.latency import LatencyMonitor
 from redraft.node.migrating import CARRIER_ADDRESS
 from redraft.node.session import Session
-from redraft.node.slow_elsewhere import PassesOn, SlowElsewhere
+from redraft.node.slow_elsewhere import PassesOn, Pooled, SlowElsewhere
 from redraft.node.slow_words import NOT_SHOWN
 from redraft.node.slowlog import SlowLog, shortened
 from redraft.resp.elements import replies
@@ -47,6 +47,9 @@ class Host(Protocol):
     settings: Settings
     statistics: NodeStatistics
     table: CommandTable
+
+    @property
+    def pools(self) -> Pooled: ...
 
     @property
     def sides(self) -> Sequence[Side]: ...
@@ -131,7 +134,8 @@ class Observer:
             return
         words, took_us, number = shortened(command.shown(argv)), took_ns // 1000, NOT_SHOWN
         if 0 <= settings.slowlog_log_slower_than <= took_us:
-            number = self.slowlog.add(self._node.now_ms, took_us, words, session, settings.slowlog_max_len)
+            client = self._node.pools.client_behind(session, words)
+            number = self.slowlog.add(self._node.now_ms, took_us, words, client, settings.slowlog_max_len)
         if session.is_guest and session.whole is None:
             self.elsewhere.on_executed(session, words, took_us, number)
 

@@ -53,6 +53,7 @@ from redraft.node.pause import Pause
 from redraft.node.peer_greeting import Cluster
 from redraft.node.peers import Peers
 from redraft.node.placing import Placing
+from redraft.node.pools import Pools
 from redraft.node.process_facts import NoProcess, ProcessFacts
 from redraft.node.raft_clock import RaftClock
 from redraft.node.reads import Reads
@@ -102,6 +103,7 @@ class Parts:
     sieve: Sieve
     slices: Slices
     spreads: Spreads
+    pools: Pools
     turns: Turns
 
     # Data that are replicated; made when the groups are (`composition.add_groups`): `shard`, `replica`, `blocking`,

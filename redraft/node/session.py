@@ -64,10 +64,6 @@ class Segment:
         """The batch that they wait for; None once they are ready."""
         self.parts: list[bytes] = []
 
-    def comes_together(self) -> bool:
-        """Whether they are ready by now, where they wait for more than one batch (see `weaving`)."""
-        return False
-
 
 class Blocked:
     """Why a session's commands are not executed for now, and how to end that early."""
@@ -324,6 +320,14 @@ class Session:
         self.closed = True
         self.plain = False
 
+    def stand_in_for(self, session: Session, place: int, map_version: int) -> None:
+        """Execute one shard's share of another session's commands from now on, as that one would (see `spread`)."""
+        self.is_guest, self.side, self.map_version, self.whole = True, place, map_version, session.whole or session
+        self.address, self.arrival, self.database = session.address, session.arrival, session.database
+        self.flags, self.reads_stale, self.written = session.flags, session.reads_stale, session.written
+        if self.protocol != session.protocol:
+            self.set_protocol(session.protocol)
+
     # Commands and replies.
 
     def queue(self, command: Command, argv: list[bytes]) -> None:
@@ -423,7 +427,7 @@ class Session:
     def drain(self) -> None:
         """Move what is ready to `out`."""
         segments = self.segments
-        while segments and (segments[0].batch is None or segments[0].comes_together()):
+        while segments and segments[0].batch is None:
             self.out += segments.popleft().parts
 
     def statistics(self) -> dict[str, int]:

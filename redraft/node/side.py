@@ -27,9 +27,9 @@ if TYPE_CHECKING:
 SHARED = (
     "busy", "carrier", "channels", "clock", "cluster", "copier", "desk", "disk_watch", "door", "flush_queue",
     "founding", "front", "incoming", "input", "jobs", "loading", "log_repair", "members", "membership", "memory",
-    "now_ms", "observer", "often", "pause", "peers", "placing", "plain", "process", "random", "receive", "resting",
-    "run_id", "seen_scripts", "settings", "shutdown_requested", "slices", "slot_map", "spreads", "started_ns",
-    "statistics", "steady_ms", "table", "turns",
+    "now_ms", "observer", "often", "pause", "peers", "placing", "plain", "pools", "process", "random", "receive",
+    "resting", "run_id", "seen_scripts", "settings", "shutdown_requested", "slices", "slot_map", "spreads",
+    "started_ns", "statistics", "steady_ms", "table", "turns",
 )  # fmt: skip
 """The attributes that a side shares with its node from the beginning."""
 SHARED_LATER = ("changes", "config", "liveness", "pace", "stopping")

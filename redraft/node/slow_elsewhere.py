@@ -39,6 +39,12 @@ class Forwards(Protocol):
     def shares_of(self, carrier: int) -> list[Share]: ...
 
 
+class Pooled(Protocol):
+    """Knows for whom commands are executed together."""
+
+    def client_behind(self, part: Session, words: list[bytes]) -> Session: ...
+
+
 class PassesOn(Protocol):
     """A node's side of a shard."""
 
@@ -56,6 +62,9 @@ class Host(Protocol):
     now_ms: int
     peers: Peers
     settings: Settings
+
+    @property
+    def pools(self) -> Pooled: ...
 
     @property
     def sides(self) -> Sequence[PassesOn]: ...
@@ -110,6 +119,7 @@ class SlowElsewhere:
             self._slowlog.name(word.number, word.address, word.name)
         else:
             session = node.desk.clients.get(word.session) or node.desk.parts.get(word.session) or self._sharer(word)
+            session = session and node.pools.client_behind(session, word.words)
             if 0 <= node.settings.slowlog_log_slower_than <= word.duration_us:
                 self._slow_commands.append((session, word))
             if session is not None and word.number != NOT_SHOWN:

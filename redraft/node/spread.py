@@ -16,8 +16,7 @@ arrays one is made.
 | `all_succeeded` | | that of any, since all are the same |
 | `one_succeeded` | | that of one which has not failed; else an error other than NOTBUSY, if there is one |
 
-A *pipeline* is divided as well, where other nodes lead some of its shards: each shard is sent all that is its own at
-once, in order, and the client is answered in its order. (Else each command would wait for the one before it.)
+A pipeline of commands with one key each is divided by `pools`.
 
 What concerns all shards is done once more if slots went to another shard meanwhile: that one has keys by then which
 no share was about, or libraries of functions that were not loaded or deleted there. Where it would be refused the
@@ -143,18 +142,6 @@ class Spreads:
 
         self._begin(session, {share.place: [share.argv] for share in shares}, reply, again)
 
-    def begin_pipeline(self, session: Session, commands: list[list[bytes]], places: list[int]) -> None:
-        """Have shards, whose places are given for each command, execute what a session has sent at once."""
-        by_place: dict[int, list[list[bytes]]] = {}
-        for argv, place in zip(commands, places, strict=True):
-            by_place.setdefault(place, []).append(argv)
-
-        def in_order(replies: list[bytes]) -> bytes:
-            found = {place: iter(elements.replies(data)) for place, data in zip(by_place, replies, strict=True)}
-            return self._joined(session, [next(found[place]) for place in places])
-
-        self._begin(session, by_place, in_order)
-
     def begin_sifted(
         self, session: Session, place: int, commands: list[list[bytes]], mistakes: list[bool], refusals: list[bytes]
     ) -> None:
@@ -163,18 +150,9 @@ class Spreads:
 
         def in_order(replies: list[bytes]) -> bytes:
             found = (iter(elements.so_many(replies[0], mistakes.count(False))), iter(refusals))
-            return self._joined(session, [next(found[is_mistake]) for is_mistake in mistakes])
+            return join_replies(self._node.desk, session, [next(found[is_mistake]) for is_mistake in mistakes])
 
         self._begin(session, {place: commands}, in_order)
-
-    def _joined(self, session: Session, replies: list[bytes]) -> bytes:
-        """The replies to a pipeline. For a client that is to be cut off when a leader is lost, they end with the first
-        that tells of that."""
-        data = b"".join(replies)
-        if not self._node.desk.hangs_up_on(session) or not mentions_lost_leader(data):
-            return data
-        lost = next((number for number, each in enumerate(replies, 1) if ends_with_lost_leader(each)), None)
-        return b"".join(replies[:lost])
 
     def _begin(
         self,
@@ -196,13 +174,8 @@ class Spreads:
 
     def _part(self, session: Session, place: int) -> Session:
         desk = self._node.desk
-        part = Session(desk.new_id(), session.address, "", RequestParser(NO_LIMITS), self._node.steady_ms)
-        part.is_guest, part.side, part.whole = True, place, session.whole or session
-        part.map_version = self._node.slot_map.version
-        part.arrival, part.database = session.arrival, session.database
-        if part.protocol != session.protocol:
-            part.set_protocol(session.protocol)
-        part.flags, part.reads_stale, part.written = session.flags, session.reads_stale, session.written
+        part = new_part(desk, self._node.steady_ms)
+        part.stand_in_for(session, place, self._node.slot_map.version)
         desk.parts[part.id] = part
         return part
 
@@ -212,7 +185,7 @@ class Spreads:
         for spread in self.under_way[::-1]:  # a share that was divided again comes before what it is a share of
             if any(part.killed for part in spread.parts):  # it was owed too much
                 desk.hang_up(spread.session)
-            elif not all(map(_is_done, spread.parts)):
+            elif not all(map(is_done, spread.parts)):
                 continue
             elif spread.again is not None and spread.map_version != self._node.slot_map.version:
                 if spread.again.places is None or not self._node.slot_map.is_any_shut():
@@ -250,8 +223,24 @@ class Spreads:
         assert {part.id for spread in self.under_way for part in spread.parts} <= self._node.desk.parts.keys()
 
 
-def _is_done(part: Session) -> bool:
+def new_part(desk: Desk, steady_ms: int) -> Session:
+    """A session without a client, which is to stand in for one (`Session.stand_in_for`)."""
+    return Session(desk.new_id(), "", "", RequestParser(NO_LIMITS), steady_ms)
+
+
+def is_done(part: Session) -> bool:
+    """Whether a part has the replies to all of its share."""
     return bool(part.out) and part.blocked is None and not part.segments and not part.backlog
+
+
+def join_replies(desk: Desk, session: Session, replies: list[bytes]) -> bytes:
+    """The replies to a pipeline. For a client that is to be cut off when a leader is lost, they end with the first that
+    tells of that."""
+    data = b"".join(replies)
+    if not desk.hangs_up_on(session) or not mentions_lost_leader(data):
+        return data
+    lost = next((number for number, each in enumerate(replies, 1) if ends_with_lost_leader(each)), None)
+    return b"".join(replies[:lost])
 
 
 # How replies are put together.

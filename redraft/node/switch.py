@@ -22,10 +22,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
+from operator import attrgetter
 from typing import TYPE_CHECKING, Protocol
 
 from redraft.commands import errors
-from redraft.commands.command import Command
+from redraft.commands.command import Command, Kind
 from redraft.commands.traits import (
     AWAITS_LEADER,
     EXECUTES_QUEUE,
@@ -45,7 +46,6 @@ from redraft.node.scan import scan
 from redraft.node.session import NO_REPLY, Blocked
 from redraft.node.slot_map import SHUT, slots_by_log
 from redraft.node.spread import Again, PutTogether, Share, Spreads, by_keys, for_all, is_for_all
-from redraft.node.weaving import Weaving
 from redraft.resp.encoder import encode
 from redraft.resp.reply import NIL_ARRAY
 from redraft.slots import key_slot, slots_of
@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from redraft.node.forwarding import Forwarding
     from redraft.node.guests import Guests
     from redraft.node.leadership import Leadership
+    from redraft.node.pools import Pools
     from redraft.node.reads import Reads
     from redraft.node.redirect import Redirect
     from redraft.node.resolver import Resolver
@@ -88,6 +89,7 @@ OUTDATED = -3
 """The place of a guest's command for all slots of its shard, if these are not the slots that its node has meant."""
 BY_STATE = frozenset({EXECUTES_QUEUE, UNWATCHES, WATCHES})
 """Traits of commands whose shard depends on what stands before them."""
+_SERVES = attrgetter("serves")
 
 
 class Side(Protocol):
@@ -118,6 +120,7 @@ class Host(Protocol):
     config: ConfigGroup
     desk: Desk
     plain: bool
+    pools: Pools
     random: Random
     redirect: Redirect
     seen_scripts: SeenScripts
@@ -136,7 +139,6 @@ class Switch:
 
     def __init__(self, node: Host) -> None:
         self._node = node
-        self._weaving = Weaving(node)
         self._own_part = OwnPart(node)
         self._held_until_ms: dict[Session, int] = {}
         """Sessions whose next command is for a slot that is shut, or asks for the leaders of all shards, and when each
@@ -163,15 +165,15 @@ class Switch:
             alone = commands[0]
             key_at = self._by_one_key.get(alone[0], len(alone))
             if key_at < len(alone) and (place := slot_map.places[key_slot(alone[key_at])]) != SHUT:
-                self._hand(place, session, commands, packed, permission)
+                if self._node.sides[place].serves or not self._pools_reads(session, commands, place):
+                    self._hand(place, session, commands, packed, permission)
                 return
-        known = self._known_places(commands[:MOST_AT_ONCE]) if len(commands) > 1 else []
-        if known and known.count(known[0]) == len(commands):
-            self._hand(known[0], session, commands, packed, permission)
+        run, known = self._known_places(commands[:MOST_AT_ONCE]) if len(commands) > 1 else (None, [])
+        if known and known.count(place := known[0]) == len(commands):
+            if self._node.sides[place].serves or not self._pools_reads(session, commands, place):
+                self._hand(place, session, commands, packed, permission)
             return
-        if known and self._divides(session, commands, known):
-            return
-        if len(known) == len(commands) > 1 and self._weaving.take(session, commands, known):
+        if known and self._pools(session, run, commands, known):
             return
         begin = place = 0
         places, by_one_key = slot_map.places, self._by_one_key
@@ -229,9 +231,18 @@ class Switch:
         guest.reply(side.router.refuse(guest, argv, CommandError(IS_MOVING)))
         return False
 
-    def _known_places(self, commands: list[list[bytes]]) -> list[int]:
-        """The places of commands, up to the first that does not name one key, or whose slot is shut."""
-        slot_places, keys = self._node.slot_map.places, list[bytes]()
+    def _known_places(self, commands: list[list[bytes]]) -> tuple[Command | None, list[int]]:
+        """The command that all these calls name, if there is one; and their places, up to the first call that does not
+        name one key, or whose slot is shut."""
+        at = self._by_one_key.get(commands[0][0])
+        run = None if at is None else self._node.table.lookup_run(commands)
+        keys = self._first_keys(commands) if at is None or run is None else [argv[at] for argv in commands]
+        places = list(map(self._node.slot_map.places.__getitem__, slots_of(keys)))
+        return run, places[: places.index(SHUT)] if SHUT in places else places
+
+    def _first_keys(self, commands: list[list[bytes]]) -> list[bytes]:
+        """The keys of commands, up to the first that does not name one."""
+        keys: list[bytes] = []
         for argv in commands:
             at = self._by_one_key.get(argv[0], len(argv))
             if at < len(argv):
@@ -240,21 +251,37 @@ class Switch:
                 keys.append(keys[-1])  # any side refuses a mistake, so it goes with the command before it
             else:
                 break
-        places = [slot_places[slot] for slot in slots_of(keys)]
-        return places[: places.index(SHUT)] if SHUT in places else places
+        return keys
 
-    def _divides(self, session: Session, commands: list[list[bytes]], places: list[int]) -> bool:
-        """Divide a pipeline among its shards, as far as `places` are known, if other nodes lead some of them. Returns
-        whether it did. Later commands wait for their turn."""
+    def _pools(self, session: Session, run: Command | None, commands: list[list[bytes]], places: list[int]) -> bool:
+        """Divide a pipeline among its shards, as far as `places` are known, if it is a `run` of one command or other
+        nodes lead some of them. Returns whether it did. Later commands wait for their turn."""
         node, wanted = self._node, {*places}
-        if len(wanted) < 2 or session.is_guest or not (session.plain and node.plain) or self._goes_by_slots(session):
+        if len(wanted) < 2 or session.is_guest or not (session.plain and node.plain):
             return False
-        if all(node.sides[place].serves for place in wanted):
+        if run is not None and run.goes_alone:
+            run = None
+        is_here = all(map(_SERVES, map(node.sides.__getitem__, wanted)))
+        if run is None if is_here else self._goes_by_slots(session):
             return False
-        count = 0 if session.segments else len(places)  # the shards must see what it has written before
-        if count:
-            self._node.spreads.begin_pipeline(session, commands[:count], places)
-        session.backlog.extend(commands[count:])
+        count = len(places) if run is None else min(len(places), node.turns.most(run))
+        if session.segments:
+            count = 0  # the shards must see what it has written before
+        else:
+            node.pools.take(session, run, commands[:count], places[:count])
+        if count < len(commands):
+            session.backlog.extend(commands[count:])
+        return True
+
+    def _pools_reads(self, session: Session, commands: list[list[bytes]], place: int) -> bool:
+        """Have a run of reads go with those of other clients, if other nodes hold its shard. Returns whether it did."""
+        node = self._node
+        if node.sides[place].shard.is_held or session.is_guest or session.segments or self._goes_by_slots(session):
+            return False
+        run = node.table.lookup_run(commands) if session.plain and node.plain else None
+        if run is None or run.kind is not Kind.DATA_READ or not node.pools.may_share(session, run, commands[0]):
+            return False
+        node.pools.take(session, run, commands, [place] * len(commands))
         return True
 
     def _await_owner(self, session: Session, argv: list[bytes]) -> None:
@@ -393,7 +420,7 @@ class Switch:
     @staticmethod
     def _names_one_key(command: Command) -> bool:
         """Whether each call of a command names one key, at the same place, and that is all there is to know."""
-        is_one = command.find_keys is None and command.first_key == command.last_key
+        is_one = command.find_keys is None and command.first_key == command.last_key < abs(command.arity)
         return is_one and WATCHES not in command.traits and "|" not in command.name
 
     def _goes_by_slots(self, session: Session) -> bool:

@@ -5,10 +5,17 @@ Only a node's own replies are taken apart here, so what is no reply is a `ValueE
 
 from __future__ import annotations
 
+import re
+
 _LINES = frozenset(b"+-:#,(_")
 _STRINGS = frozenset(b"$=!")
 _AGGREGATES = {ord("*"): 1, ord("~"): 1, ord(">"): 1, ord("%"): 2}
 """For each kind of aggregate, how many elements follow for each one that its header counts."""
+SHORT_BYTES = 200
+"""Replies that are longer on average are found faster by their sizes than by a search."""
+_PLAIN_STRING = re.compile(rb"\$-1\r\n|_\r\n|\$[0-9]+\r\n(?![-+:#,(_$=!*~>%])[^\r]*\r\n")
+"""A null, or a string that holds no line end and does not begin as a reply does. So no match reaches into the next
+reply, and if the matches cover some replies and are as many, they are those replies."""
 
 
 def is_array(data: bytes) -> bool:
@@ -39,9 +46,14 @@ def replies(data: bytes, at: int = 0) -> list[bytes]:
 
 def so_many(data: bytes, count: int) -> list[bytes]:
     """Split `data` into exactly `count` replies. Raises ValueError if it has more or fewer."""
-    lines = data.split(b"\r\n")
-    if len(lines) == count + 1 and not lines[-1]:  # every reply has at least one line, so here each has just one
-        return [line + b"\r\n" for line in lines[:-1]]
+    if count == 1 and data and _end(data, 0) == len(data):
+        return [data]
+    if len(data) < count * SHORT_BYTES:
+        if data.count(b"\r\n") == count and data.endswith(b"\r\n") and len(lines := data.splitlines(True)) == count:
+            return lines  # every reply has at least one line, so here each has just one
+        strings: list[bytes] = _PLAIN_STRING.findall(data)
+        if len(strings) == count and sum(map(len, strings)) == len(data):
+            return strings
     found = replies(data)
     if len(found) != count:
         raise ValueError(f"{len(found)} replies in place of {count}")

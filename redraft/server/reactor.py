@@ -222,7 +222,7 @@ class Reactor:
         while node.has_writes() and not self._persisting:
             if node.switch is not None and True in [side.shard.batch.is_urgent for side in node.visited]:
                 break
-            expects = True in [side.shard.expects_more() for side in node.visited]
+            expects = not node.pools.has_writes and True in [side.shard.expects_more() for side in node.visited]
             if time.monotonic_ns() - started_ns >= (EXPECT_NS if expects else GATHER_NS):
                 break
             more = self._epoll.poll(NEXT_SECONDS if expects else 0, EVENTS_A_TICK)

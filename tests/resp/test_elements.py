@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from redraft.errors import CommandError
-from redraft.resp.elements import array, elements, is_array
+from redraft.resp.elements import array, elements, is_array, so_many
 from redraft.resp.encoder import encode
 from redraft.resp.reply import NIL_ARRAY, OK, BigNumber, Map, SetReply, Status, Verbatim
 
@@ -33,6 +33,19 @@ def test_an_array_has_the_elements_that_it_was_made_of(replies: list[object], pr
     assert is_array(data)
     assert elements(data) == parts
     assert array(parts) == data
+
+
+look_alike = st.lists(st.sampled_from([b"\r\n", b"\r", b"\n", b"$1", b"$-1", b"_", b":", b"a"]), max_size=4).map(
+    b"".join
+)
+
+
+@given(replies=st.lists(st.one_of(look_alike, st.none(), reply), max_size=5), protocol=st.sampled_from([2, 3]))
+@example(replies=[b"a\r\n$1", None], protocol=2)
+@example(replies=[b"a\r\n$1", 1], protocol=2)
+def test_replies_are_parted_where_they_were_joined(replies: list[object], protocol: int) -> None:
+    parts = [encode(each, protocol) for each in replies]
+    assert so_many(b"".join(parts), len(parts)) == parts
 
 
 @pytest.mark.parametrize("data", [b"", b"*-1\r\n", b"_\r\n", b"-ERR x\r\n", b"+OK\r\n"])

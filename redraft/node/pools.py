@@ -1,0 +1,304 @@
+"""Pipelines whose keys lie in several shards: each shard executes its share at once, for many clients together.
+
+Theory. A shard executes a run of one command for little more than a single call (`router`, `batch`), and a run goes to
+another node as one request. But a pipeline of sixteen calls with keys in sixteen shards has no runs for any of them.
+So what a tick brings of the same command, for the same database and by the same protocol, is put into one *pool*,
+whoever has sent it, and the pool is divided by shards. Each share is done for a *part*, as in `spread`, so it goes the
+way of any command, to whoever leads its shard. A client is answered, in its own order, as soon as the shards of its own
+keys are done: it does not wait for a shard that only others have asked for.
+
+For a client nothing differs from shards that look at one command after the other. Its calls for one key stay in their
+order, and what it sends at once has no order between keys.
+
+Example. One client sends `GET a`, `GET b`, another `GET c`, `GET d`; a and d lie in one shard, b and c in another.
+The first shard executes `GET a`, `GET d` as one run, and the second `GET b`, `GET c`.
+
+A client has a pool of its own where its commands differ or may take long, and where what becomes of them depends on who
+has sent them: it may read stale data, there is a limit to what it is owed, or SLOWLOG is to show nearly everything.
+
+Invariants (`check`): a session is in one pool at most, and blocked meanwhile; a part is free or has one share.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import defaultdict, deque
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+from redraft.commands.command import Command, Kind
+from redraft.node.desk import HELD, Desk
+from redraft.node.guests import TOO_LARGE
+from redraft.node.hanging_up import mentions_lost_leader
+from redraft.node.session import NO_REPLY, Session
+from redraft.node.slowlog import shortened
+from redraft.node.spread import is_done, join_replies, new_part
+from redraft.resp.elements import so_many
+from redraft.shard.entry import pack
+from redraft.shard.executor import RUN_NS
+
+if TYPE_CHECKING:
+    from redraft.node.leadership import Leadership
+    from redraft.node.observer import Observer
+    from redraft.node.router import Router
+    from redraft.node.slot_map import SlotMap
+    from redraft.node.turns import Turns
+    from redraft.settings import Settings
+
+MOST_CALLS = 2000
+"""A pool with so many calls takes no further clients: about a turn's worth (`turns`)."""
+MOST_FREE = 2
+"""How many parts are kept for each shard. To make one and to end it costs as much as to execute a share."""
+APART_MS = 1000
+"""How long reads are not shared after the replies to a share were too large for one answer of another node."""
+_TOO_LARGE = b"-" + TOO_LARGE.encode()
+
+
+class Side(Protocol):
+    """What this module needs from a node's side of a shard."""
+
+    is_visited: bool
+    leadership: Leadership
+    router: Router
+
+    def look_at_clock(self) -> None: ...
+
+
+class Host(Protocol):
+    """What this module needs from the node."""
+
+    desk: Desk
+    observer: Observer
+    plain: bool
+    settings: Settings
+    slot_map: SlotMap
+    steady_ms: int
+    turns: Turns
+
+    @property
+    def sides(self) -> Sequence[Side]: ...
+
+
+class _Share(NamedTuple):
+    place: int
+    part: Session
+    positions: list[int]
+    """Where its calls stand in the pool."""
+
+
+class _Pool:
+    """Calls of some clients that are divided together."""
+
+    __slots__ = (
+        "clients", "commands", "is_shared", "map_version", "may_fail", "places", "reads", "replies", "senders",
+        "shares",
+    )  # fmt: skip
+
+    def __init__(self, map_version: int, *, reads: bool, is_shared: bool) -> None:
+        self.map_version = map_version
+        """The version of the map of slots that `places` goes by."""
+        self.reads = reads
+        """Whether it is known to hold reads only."""
+        self.is_shared = is_shared
+        self.commands: list[list[bytes]] = []
+        self.places: list[int] = []
+        """The place of each call's shard."""
+        self.senders: list[Session] = []
+        """Who has sent each call."""
+        self.clients: list[tuple[Session, int, int]] = []
+        """Who is not answered yet, each with the beginning and the end of its calls."""
+        self.shares: list[_Share] = []
+        """The shares that are not done."""
+        self.replies: list[bytes] = []
+        self.may_fail = False
+        """Whether a reply may tell of a lost leader."""
+
+
+class Pools:
+    """The pools of one node."""
+
+    def __init__(self, node: Host) -> None:
+        self._node = node
+        self.gathered: list[_Pool] = []
+        """The pools that are not divided yet."""
+        self.has_writes = False
+        """Whether one of those may hold writes."""
+        self.under_way: list[_Pool] = []
+        self._open: dict[tuple[Command, int, int], _Pool] = {}
+        """Those of `gathered` that further clients may join: by command, database and protocol."""
+        self._free: defaultdict[int, list[Session]] = defaultdict(list)
+        self._apart_until_ms = 0
+
+    def may_share(self, session: Session, command: Command | None, argv: list[bytes]) -> bool:
+        """Whether a client's run, which begins with `argv`, may be in one pool with those of others."""
+        node = self._node
+        if command is None or node.observer.slow_ns < RUN_NS or node.settings.output_limit_normal.hard_bytes:
+            return False
+        if command.kind is not Kind.DATA_READ:
+            return command.goes_with_others(argv)
+        is_stale = session.reads_stale or node.settings.read_consistency == "stale"
+        return "fast" in command.flags and not is_stale and node.steady_ms >= self._apart_until_ms
+
+    def take(self, session: Session, command: Command | None, commands: list[list[bytes]], places: list[int]) -> None:
+        """Have the shards in `places` execute a plain client's calls; it does nothing else until they are answered.
+        `command` is what all of them call, or None where they differ."""
+        Desk.hold(session)
+        if command is not None and self.may_share(session, command, commands[0]):
+            kind = (command, session.database, session.protocol)
+            pool = self._open.get(kind)
+            if pool is None or len(pool.commands) >= MOST_CALLS or pool.map_version != self._node.slot_map.version:
+                pool = self._open[kind] = self._new_pool(command, is_shared=True)
+        else:
+            pool = self._new_pool(command, is_shared=False)
+        start = len(pool.commands)
+        pool.commands += commands
+        pool.places += places
+        pool.senders += [session] * len(commands)
+        pool.clients.append((session, start, start + len(commands)))
+        if command is not None:
+            session.last_command = command
+
+    def _new_pool(self, command: Command | None, *, is_shared: bool) -> _Pool:
+        reads = command is not None and command.kind is Kind.DATA_READ
+        self.has_writes = self.has_writes or not reads
+        self.gathered.append(pool := _Pool(self._node.slot_map.version, reads=reads, is_shared=is_shared))
+        return pool
+
+    def begin(self) -> None:
+        """Divide what was gathered, and answer what is done at once."""
+        node = self._node
+        gathered, self.gathered, self.has_writes = self.gathered, [], False
+        self._open.clear()
+        node.desk.is_crowded = False
+        for pool in gathered:
+            if node.plain and pool.map_version == node.slot_map.version:
+                self._divide(pool)
+            else:
+                self._give_back(pool)
+        self.answer_finished()
+
+    def _give_back(self, pool: _Pool) -> None:
+        """Route anew what the clients of a pool wait for; nothing of it has changed anything."""
+        for session, start, end in pool.clients:
+            if not session.closed:
+                session.backlog.extendleft(reversed(pool.commands[start:end]))
+                self._node.desk.unblock(session, NO_REPLY)
+        pool.clients = []
+
+    def _divide(self, pool: _Pool) -> None:
+        node, places = self._node, pool.places
+        order = sorted(range(len(places)), key=places.__getitem__)  # stable, so calls for one key keep their order
+        pool.replies = [b""] * len(order)
+        self.under_way.append(pool)
+        node.turns.begin()
+        arrival, start = next(node.desk.moments), 0
+        while start < len(order):
+            place = places[order[start]]
+            end = bisect_right(order, place, start, key=places.__getitem__)
+            positions, start = order[start:end], end
+            part, side = self._part(pool, place), node.sides[place]
+            part.arrival = arrival
+            pool.shares.append(_Share(place, part, positions))
+            commands = list(map(pool.commands.__getitem__, positions))
+            packed = None if pool.reads else b"".join(map(pack, map(tuple, commands)))
+            if not side.is_visited:
+                side.look_at_clock()
+            side.router.route(part, commands, packed, side.leadership.standing or side.leadership.permission())
+
+    def _part(self, pool: _Pool, place: int) -> Session:
+        node, first = self._node, pool.clients[0][0]
+        free = self._free[place]
+        part = free.pop() if free else new_part(node.desk, node.steady_ms)
+        part.stand_in_for(first, place, pool.map_version)
+        if pool.is_shared:
+            part.written = {}
+        node.desk.parts[part.id] = part
+        return part
+
+    def answer_finished(self) -> None:
+        """Answer the clients whose shards are all done."""
+        for pool in list(self.under_way):
+            done = [share for share in pool.shares if is_done(share.part) or share.part.killed]
+            if not done:
+                continue
+            pool.shares = [] if len(done) == len(pool.shares) else [each for each in pool.shares if each not in done]
+            for share in done:
+                self._collect(pool, share)
+                self._let_go(share)
+            self._answer(pool)
+            if not pool.shares:
+                self.under_way.remove(pool)
+
+    def _collect(self, pool: _Pool, share: _Share) -> None:
+        """Put the replies to a share in their places."""
+        data = b"".join(share.part.out)
+        if pool.is_shared and pool.reads and (share.part.killed or data.startswith(_TOO_LARGE)):
+            self._apart_until_ms = self._node.steady_ms + APART_MS
+            self._give_back(pool)
+        elif share.part.killed:  # it was owed too much
+            for session, _, _ in pool.clients:
+                if not session.closed:
+                    self._node.desk.hang_up(session)
+            pool.clients = []
+        else:
+            deque(map(pool.replies.__setitem__, share.positions, so_many(data, len(share.positions))), maxlen=0)
+            pool.may_fail = pool.may_fail or (b"-" in data and mentions_lost_leader(data))
+            if pool.is_shared and not pool.reads:
+                _note_written(pool, share)
+
+    def _let_go(self, share: _Share) -> None:
+        desk, part, free = self._node.desk, share.part, self._free[share.place]
+        del desk.parts[part.id]
+        if part.killed or len(free) >= MOST_FREE:
+            desk.close(part)
+            return
+        desk.outgoing.pop(part, None)
+        desk.woken.pop(part, None)
+        part.out.clear()
+        part.whole = part  # its client may go
+        free.append(part)
+
+    def _answer(self, pool: _Pool) -> None:
+        desk, waiting = self._node.desk, []
+        undone = {share.place for share in pool.shares}
+        for client in pool.clients:
+            session, start, end = client
+            if session.closed:
+                continue
+            if undone and not undone.isdisjoint(pool.places[start:end]):
+                waiting.append(client)
+            elif pool.may_fail:
+                desk.finish(session, join_replies(desk, session, pool.replies[start:end]))
+            else:
+                desk.answer(session, b"".join(pool.replies[start:end]))
+        pool.clients = waiting
+
+    def client_behind(self, part: Session, words: list[bytes]) -> Session:
+        """The client that has sent a command, given as SLOWLOG shows it, if `part` executes it for a pool; else `part`.
+        O(calls under way)."""
+        for pool in self.under_way:
+            for share in pool.shares:
+                for position in share.positions if pool.is_shared and share.part is part else ():
+                    if shortened(pool.commands[position]) == words:
+                        return pool.senders[position]
+        return part
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        pools = [*self.gathered, *self.under_way]
+        sessions = [session for pool in pools for session, _, _ in pool.clients]
+        assert len(sessions) == len(set(sessions))
+        assert all(session.blocked is HELD or session.closed for session in sessions)
+        busy = [share.part for pool in pools for share in pool.shares]
+        free = [part for parts in self._free.values() for part in parts]
+        assert len({*busy, *free}) == len(busy) + len(free)
+        assert all(part.id in self._node.desk.parts for part in busy)
+        assert not any(part.out or part.is_owed() or part in self._node.desk.outgoing for part in free)
+
+
+def _note_written(pool: _Pool, share: _Share) -> None:
+    """The clients that have calls in a share have written what its part has."""
+    for group, index in share.part.written.items():
+        for session in map(pool.senders.__getitem__, share.positions):
+            if index > session.written.get(group, 0):
+                session.written[group] = index
