@@ -63,6 +63,7 @@ if TYPE_CHECKING:
     from redraft.node.leadership import Leadership
     from redraft.node.liveness import Liveness
     from redraft.node.observer import Observer
+    from redraft.node.pause import Pause
     from redraft.node.peers import Peers
     from redraft.node.reads import Reads
     from redraft.node.redirect import Redirect
@@ -93,6 +94,7 @@ class Host(Protocol):
     leadership: Leadership
     liveness: Liveness
     observer: Observer
+    pause: Pause
     peers: Peers
     random: Random
     reads: Reads
@@ -354,15 +356,19 @@ class Forwarding:
         if request.is_internal:
             add_internal(node, session, request.commands, request.packed)
             node.desk.unblock(session, NO_REPLY)
-        elif request.split is not None:
+            return
+        commands = request.commands
+        if request.split is not None:
             session.begin_multi(request.split.queued)
-            session.reply(node.exec.execute(session, permission))
-            node.desk.unblock(session, NO_REPLY)
-        else:
-            later = node.desk.set_backlog_aside(session)
-            node.turns.begin()
-            node.router.route(session, request.commands, None, permission)
-            node.desk.go_on_with(session, later)
+            if not node.pause.in_force:
+                session.reply(node.exec.execute(session, permission))
+                node.desk.unblock(session, NO_REPLY)
+                return
+            commands = [AGAIN]  # the router puts it off, as it does with single commands
+        later = node.desk.set_backlog_aside(session)
+        node.turns.begin()
+        node.router.route(session, commands, None, permission)
+        node.desk.go_on_with(session, later)
 
     def _end(self, request: ForwardedRequest) -> Any:
         """End a request. Returns the reply with which the log has ended its wait, or NO_REPLY."""

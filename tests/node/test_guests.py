@@ -144,6 +144,25 @@ def test_paused_writes_go_to_the_next_leader(lines: list[str], replies: list[obj
     assert say(fleet, client, "GET n") == [b"1"]
 
 
+@pytest.mark.parametrize(
+    ("mode", "line", "is_paused", "reply"),
+    [("WRITE", "INCR n", True, 1), ("ALL", "GET n", True, None), ("WRITE", "GET n", False, None)],
+)
+def test_a_pause_holds_a_transaction_that_waited_for_a_leader_when_it_began(
+    mode: str, line: str, is_paused: bool, reply: object
+) -> None:
+    fleet = Fleet()
+    client, node = fleet[1].connect(), fleet[1].node
+    assert say(fleet, client, "MULTI", line, "EXEC", "ECHO behind") == [b"OK", b"QUEUED"]
+    assert say(fleet, fleet[1].connect(), f"CLIENT PAUSE 100000 {mode}") == [b"OK"]
+    fleet.elect()
+    if is_paused:
+        assert client.replies() == []
+        node.pause.end()
+        fleet.settle()
+    assert client.replies() == [[reply], b"behind"]
+
+
 def test_a_client_is_unblocked_while_the_leaders_pause_holds_its_command() -> None:
     fleet = paused_fleet("WRITE")
     waiting, other = fleet[2].connect(), fleet[2].connect()

@@ -235,8 +235,8 @@ MUTATIONS = (
         ("node/leadership.py", "        if now_ns >= self.lease_until_ns:\n            self.follow()\n", ""),
     ), only="late_read"),
     Mutation("backlog-by-the-index", "what a session sends behind a read that waits for an index is read by it too", (
-        ("node/forwarding.py", "node.router.route(session, request.commands, None, permission)",
-         "node.router.route(session, request.commands + later, None, permission)\n            later = []"),
+        ("node/forwarding.py", "node.router.route(session, commands, None, permission)",
+         "node.router.route(session, commands + later, None, permission)\n        later = []"),
     ), only="late_index"),
     Mutation("bytes-left-lying", "what a follower's client has sent behind a read is not looked at", (
         ("node/reads.py", "            if waited:  # else", "            if later:  # else"),
