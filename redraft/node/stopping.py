@@ -6,7 +6,8 @@ lost, and go to its successor. Where nobody can take over, it just stops.
 Then it hears its own clients no more, and waits for the answers to what they have sent before, since other nodes may
 have executed that. So a client whose connection ends without an answer may send its command to another node: it was not
 executed. (Libraries do that by themselves.) A blocked client gets any element that was popped for it. A client whose
-answer does not come in time is told that the outcome is unknown.
+answer does not come in time is told that the outcome is unknown. The node waits as long for the outcome of the writes
+that it has logged for other nodes' clients, since nobody else can answer those.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ PATIENCE_MS = 2000
 LINGER_MS = 200
 """How long the node goes on after that, so that the others hear who leads now."""
 ANSWER_MS = 1000
-"""How long it waits after that for what other nodes owe its clients."""
+"""How long it waits after that for what other nodes owe its clients, and for what it owes theirs."""
 
 
 class Owes(Protocol):
@@ -100,7 +101,8 @@ class Stopping:
                 self._desk.end_wait(session)
             self.on_last_input()
         owed = [session for session in self._desk.clients.values() if session.is_owed()]
-        if owed and now_ns < self._answer_until_ns:
+        owes_guests = any(guest.segments for guest in self._desk.guests)
+        if (owed or owes_guests) and now_ns < self._answer_until_ns:
             return False
         for session in owed:
             session.close_when_answered()  # what it has sent behind that is not begun any more

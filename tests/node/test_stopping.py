@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 
 from redraft.ids import NodeId
 from redraft.node.stopping import ANSWER_MS, LINGER_MS, Stopping
 from redraft.raft.progress import ProgressState
 from redraft.shard.shard import UNKNOWN_OUTCOME
-from support.fleet import Fleet, say
+from support.fleet import Fleet, deaf, say
 from support.processes import ReplyError
 from support.world import World
 
@@ -120,6 +122,25 @@ def test_so_is_who_waits_at_a_leader_that_is_lost_as_it_stops(fleet: Fleet) -> N
     fleet.settle()
     assert client.replies() == [ReplyError(UNKNOWN_OUTCOME)]
     assert client.closed
+
+
+def test_a_node_stops_when_it_has_answered_the_writes_that_other_nodes_passed_on(fleet: Fleet) -> None:
+    """It hears late that the write is committed."""
+    fleet.pass_time(1000)
+    client, stopping, raft = fleet[2].connect(), fleet[1].node.stopping, fleet[1].node.shard.raft
+    fleet[2].hold = fleet[3].hold = True
+    assert say(fleet, client, "INCR n") == []
+    with deaf(raft):
+        fleet[2].release()
+        fleet[3].release()
+        fleet.settle()
+        with mock.patch.object(fleet[1].node.leadership, "heirs", return_value=[]):
+            assert not stopping.may_stop()
+        fleet.pass_time(LINGER_MS)
+        assert not stopping.may_stop()
+    fleet.pass_time(100)
+    assert client.replies() == [1]
+    assert stopping.may_stop()
 
 
 def test_a_leader_whom_nobody_can_follow_stops_all_the_same() -> None:
