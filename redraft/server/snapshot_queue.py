@@ -5,6 +5,10 @@ cannot be let go. A node that comes back may lack hundreds of shards. So a node 
 time, and one to each other node. A slow node thus holds one place only, and no node receives more snapshots at a time
 than there are other nodes. Each node's snapshots wait in the order in which they were wanted, and the nodes take turns.
 
+A node keeps its turn while it reads a snapshot that has arrived, for `snapshots.ANSWER_SECONDS` at most. If it hangs
+meanwhile, its other snapshots wait, but they would go to the same process and the same disk. Those of other nodes wait
+only if `MOST_AT_ONCE` nodes hang at once. A node that dies gives its turn back when the connection ends (`stream`).
+
 A snapshot that waits holds nothing: the image is copied when its turn has come. Raft has no timeout for it. The leader
 sends that follower heartbeats and no entries, and asks for the snapshot again with each answer. So a snapshot is
 dropped if Raft does not want it any more when its turn comes.
