@@ -180,6 +180,8 @@ class Members:
         leader = raft.leader
         found = []
         for node in sorted({*raft.conf.members(), *self._node.config.table.nodes}):
+            if node in raft.conf.learners and self.is_gone(node):
+                continue  # it is a learner only to hear of its removal
             progress = leader.followers.get(node) if leader is not None else None
             match: int | None
             if node == raft.id:

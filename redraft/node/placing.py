@@ -13,6 +13,10 @@ A node whose directory was put back may have a shard again that it has let go of
 so it may be given the shard at any moment. It lets go of it, too, once the shard's leader says as well that it is no
 member. Meanwhile it is deaf to the shard's group: what it acknowledged would be forgotten in the next moment.
 
+A node that leaves the cluster serves its clients until it has heard that it is out of the table, and has stopped. So
+while it has a link to them, for `LAST_MS` at most, the config group keeps it as a learner, and the shards' leaders tell
+it that they lead: their groups send it nothing any more, not even the entry that took it out.
+
 What this leaves out: commands that change the table (`node.membership`).
 
 The file is long because taking a member out, telling it so and its letting go depend on each other's order.
@@ -60,8 +64,9 @@ LOOK_TICKS = 10
 """Raft ticks between two checks that the groups' members are those that the table wants."""
 TELL_AGAIN_TICKS = 50
 """Raft ticks after which nodes are told again who leads the shards that they do not hold."""
-LAST_LOOKS = 6
-"""After this many checks, the link from a removed node is cut if that node has not stopped."""
+LAST_MS = 3000
+"""After so long, the link from a removed node is cut if that node has not stopped. It is counted in Raft ticks, so
+that the time does not count for which this node is held up."""
 MOST_MOVED = 2
 """The most shards whose replicas move at the same time."""
 
@@ -128,7 +133,9 @@ class Placing:
         self._placed_version = 0
         """The table version against which all shards were last checked, if that left nothing to do."""
         self._gone: dict[NodeId, int] = {}
-        """Nodes with a link to here that are no longer in the cluster, and how many looks have found that."""
+        """Nodes with a link to here that are no longer in the cluster, and the tick in which that was found."""
+        self._departing: list[NodeId] = []
+        """Nodes that leave the cluster or have left it, and may be out of shards for which `_leavers` lacks them."""
         self._is_announcing = False
         """Whether an update of this node's record in the table is proposed and not decided yet."""
         self._letting_go: set[GroupId] = set()
@@ -156,6 +163,8 @@ class Placing:
     def tick(self) -> None:
         """A Raft tick: have the table say where this node is, and the groups' members be those of the table."""
         self._tell_leads()
+        for peer in self._departing:
+            self._tell_departing(peer)
         leads = self._node.config.leads()
         if leads and not self._node.config.table.version:
             self._found()
@@ -170,6 +179,8 @@ class Placing:
             return
         self._look_at = now + LOOK_TICKS
         self._cut_links()
+        table = self._node.config.table
+        self._departing = [*filter(self._node.members.is_gone, self._gone), *(() if table.copies else table.leaving())]
         if leads:
             self._strike_out()
             self._rise()
@@ -221,11 +232,12 @@ class Placing:
     def _cut_links(self) -> None:
         """Cut the links from removed nodes, once they have had time to learn of their removal and answer their clients.
         Also cut those from non-members that were admitted while their membership was unknown."""
-        members, incoming = self._node.members, self._node.incoming
-        most = {peer: LAST_LOOKS for peer in incoming.linked_from() if members.is_gone(peer)}
+        members, incoming, now = self._node.members, self._node.incoming, self._node.door.now
+        last_ticks = LAST_MS // self._node.settings.heartbeat_interval
+        most = {peer: last_ticks for peer in incoming.linked_from() if members.is_gone(peer)}
         most |= {peer: 1 for peer in incoming.linked_from() if members.is_stranger(peer)}
-        self._gone = {peer: self._gone.get(peer, 0) + 1 for peer in most}
-        incoming.cut([peer for peer, looks in self._gone.items() if looks > most[peer]])
+        self._gone = {peer: self._gone.get(peer, now) for peer in most}
+        incoming.cut([peer for peer, since in self._gone.items() if now - since >= most[peer]])
 
     def _announce(self) -> None:
         node = self._node
@@ -310,6 +322,14 @@ class Placing:
                     continue
                 told[group] = raft.term
                 node.peers.tell_lead(peer, group, raft.term)
+
+    def _tell_departing(self, peer: NodeId) -> None:
+        """Tell a node that leaves the cluster which shards this one leads without it. Else it would stand for election,
+        and give up its clients' writes with the leader."""
+        for side in self._node.sides:
+            raft = side.shard.raft
+            if raft.leader is not None and peer != raft.id and peer not in raft.leader.followers:
+                self._node.peers.tell_lead(peer, side.shard.group, raft.term)
 
     def _let_go(self) -> None:
         """Let go of the shards that this node was taken out of, and say so."""
@@ -421,7 +441,17 @@ class Placing:
             is_heard = self._node.members.is_heard
             helpless = () if all(map(is_heard, raft.conf.voters)) else raft.distrusted
             step = next_step(raft.conf, wanted, leaving, self._caught_up(raft), raft.id, helpless)
-            self._change_group(side, raft, step)
+            if not self._removes_too_soon(raft, step):
+                self._change_group(side, raft, step)
+
+    def _removes_too_soon(self, raft: RaftNode, step: ConfChange | HandOver | None) -> bool:
+        """Whether a step takes a learner out of the config group that may not have heard yet of its removal from the
+        table: it still has a link to here."""
+        return raft is self._node.config.raft and any(
+            step == ConfChange((MemberChange(ChangeKind.REMOVE, peer),))
+            for peer in self._gone
+            if peer in raft.conf.learners
+        )
 
     def _place_shard(self, side: Side, record: ShardRecord) -> None:
         """Take the next step for a shard that only some nodes hold."""
