@@ -2,7 +2,9 @@
 
 Theory. A node with an empty directory knows nobody whom it could ask. But if it was a member before, the others keep
 dialling its address (`dialing`), so it hears one of them within their longest pause. Then it founds nothing. Clients
-that connect meanwhile are neither read nor answered: they are handed to the node with their listener.
+that connect meanwhile are neither read nor answered: they are handed to the node with their listener. Those beyond
+`maxclients` are closed: if they were kept, the start would lack descriptors, and if they were left waiting, a member
+would wait unheard behind them.
 
 What this leaves out: members that are down or cut off in that second, and links with TLS, whose greeting cannot be seen
 without taking it. The caller has proved nothing, so a stranger can keep a node from its first start, and from no other.
@@ -15,7 +17,7 @@ import selectors
 import socket
 import time
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from redraft.errors import UserError
 from redraft.server.connection import AGAIN, Listener
@@ -24,38 +26,55 @@ from redraft.server.dialing import LAST_PAUSE_SECONDS
 log = logging.getLogger("redraft.cluster")
 
 LISTEN_SECONDS = LAST_PAUSE_SECONDS + 0.2
-MOST_CALLERS = 256
-"""Further connections wait in the system's queue until the node takes them."""
+OVERTIME_SECONDS = 2.0
+"""What is ready when the time is over is still looked at, but callers that keep coming hold the start up no longer."""
+SURPLUS_CALLERS = 8
+"""So many beyond `maxclients` are kept, the newest ones: a member's greeting comes a moment behind its connection."""
 GREETING = b"\r\n$7\r\nREDRAFT\r\n$4\r\nPEER\r\n"
 """How the first command of a link goes on behind its number of words (`node.peer_greeting`)."""
 
 
-def listen_for_members(listeners: Sequence[Listener]) -> list[Listener]:
+class _Caller(NamedTuple):
+    socket: socket.socket
+    peer: Any
+    listener: Listener
+
+
+def listen_for_members(listeners: Sequence[Listener], maxclients: int) -> list[Listener]:
     """Accept for `LISTEN_SECONDS`, and return the listeners with the clients that have come. Raises UserError as soon
     as a node of some cluster dials."""
-    early: dict[Listener, list[tuple[socket.socket, Any]]] = {listener: [] for listener in listeners}
+    callers: list[_Caller] = []
     deadline = time.monotonic() + LISTEN_SECONDS
     try:
         with selectors.DefaultSelector() as selector:
             for listener in listeners:
                 if not (listener.unix or listener.tls):
                     selector.register(listener.socket, selectors.EVENT_READ, listener)
-            while selector.get_map() and (ready := selector.select(max(0.0, deadline - time.monotonic()))):
+            while selector.get_map() and (left_seconds := deadline - time.monotonic()) > -OVERTIME_SECONDS:
+                ready = selector.select(max(0.0, left_seconds))
+                if not ready:
+                    break
                 for key, _ in ready:
                     if isinstance(key.data, Listener):
-                        _accept(selector, key.data, early[key.data])
+                        _accept(selector, key.data, callers)
                     else:
                         selector.unregister(key.fileobj)
-                        _check_is_client(*key.data)
+                        if not _look_at(key.data):
+                            callers.remove(key.data)
+                            key.data.socket.close()
+                while len(callers) > maxclients + SURPLUS_CALLERS:
+                    _send_away(selector, callers.pop(maxclients))
     except BaseException:
-        for callers in early.values():
-            for sock, _ in callers:
-                sock.close()
+        for caller in callers:
+            caller.socket.close()
         raise
-    return [listener._replace(early=tuple(callers)) for listener, callers in early.items()]
+    return [
+        listener._replace(early=tuple((each.socket, each.peer) for each in callers if each.listener is listener))
+        for listener in listeners
+    ]
 
 
-def _accept(selector: selectors.BaseSelector, listener: Listener, callers: list[tuple[socket.socket, Any]]) -> None:
+def _accept(selector: selectors.BaseSelector, listener: Listener, callers: list[_Caller]) -> None:
     try:
         sock, peer = listener.socket.accept()
     except OSError as error:
@@ -64,21 +83,29 @@ def _accept(selector: selectors.BaseSelector, listener: Listener, callers: list[
             selector.unregister(listener.socket)
         return
     sock.setblocking(False)
-    callers.append((sock, peer))
-    selector.register(sock, selectors.EVENT_READ, (sock, peer))
-    if len(callers) == MOST_CALLERS:
-        selector.unregister(listener.socket)
+    callers.append(_Caller(sock, peer, listener))
+    selector.register(sock, selectors.EVENT_READ, callers[-1])
 
 
-def _check_is_client(sock: socket.socket, peer: Any) -> None:
-    """Look at what a caller has sent, and leave it where it is. Raises UserError."""
+def _send_away(selector: selectors.BaseSelector, caller: _Caller) -> None:
+    """Close the connection of a caller for whom there is no room, after a last look at it. Raises UserError."""
+    with caller.socket:
+        if caller.socket in selector.get_map():
+            selector.unregister(caller.socket)
+            _look_at(caller)
+
+
+def _look_at(caller: _Caller) -> bytes:
+    """The first bytes that a client has sent, which stay unread; none if it has left or is silent. Raises UserError if
+    the caller is a node."""
     try:
-        first = sock.recv(2 + len(GREETING), socket.MSG_PEEK)
+        first = caller.socket.recv(2 + len(GREETING), socket.MSG_PEEK)
     except OSError:
-        return  # the node finds the connection broken, too
+        return b""
     if first[2:] == GREETING:
         raise UserError(
-            f"redraft: the directory has no data, and a node at {peer[0]} takes this address for a member of its"
-            " cluster, so no second cluster is founded here. Take the old member out with redraft remove, and have"
+            f"redraft: the directory has no data, and a node at {caller.peer[0]} takes this address for a member of"
+            " its cluster, so no second cluster is founded here. Take the old member out with redraft remove, and have"
             " this node join with --join HOST:PORT"
         )
+    return first

@@ -121,18 +121,16 @@ async def test_reads_are_served_while_an_fsync_is_under_way(house: House, nurser
     house.reactor.wake()
 
 
-@pytest.mark.parametrize("most", [1, 256])
 async def test_clients_that_came_while_the_node_listened_for_members_are_served(
-    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch, most: int
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(callers, "LISTEN_SECONDS", 0)
-    monkeypatch.setattr(callers, "MOST_CALLERS", most)
     listeners = bind_listeners(Settings(port=0, bind="127.0.0.1"))
     gone, hasty, slow = [await trio.open_tcp_stream(*listeners[0].socket.getsockname()) for _ in range(3)]
     await gone.aclose()
     await hasty.send_all(b"*2\r\n$4\r\nECHO\r\n$4\r\nPEER\r\n")
-    listeners = callers.listen_for_members(listeners)
-    assert len(listeners[0].early) == min(most, 3)
+    listeners = callers.listen_for_members(listeners, maxclients=2)
+    assert len(listeners[0].early) == 2
     house = House(listeners)
     nursery.start_soon(house.reactor.run)
     async with hasty, slow:
