@@ -20,9 +20,10 @@ from redraft.cli.local import PROCESSES_FILE, Plan, check_whose, make_plan
 from redraft.config_file import quote
 from redraft.errors import StorageError, UserError
 from redraft.ids import NodeId
+from redraft.server.callers import listen_for_members
 from redraft.server.certificates import Certificates
 from redraft.server.first_start import founder, members_to_found
-from redraft.server.listeners import check_ports
+from redraft.server.listeners import borrowed_ports, check_ports
 from redraft.server.local import Child, LocalCluster
 from redraft.settings import Settings
 from redraft.storage.directory import make_directory, read_identity
@@ -43,19 +44,34 @@ def run(settings: Settings) -> int:
     path = Path(settings.dir)
     file = path / PROCESSES_FILE
     check_whose(path, PROCESSES_FILE)
+
+    def check(ports: list[int]) -> None:
+        check_ports(settings, [port, *ports])
+        if not (machines or _asks(settings)):
+            _check_nobody_is_missed(settings, ports)
+
     try:
         make_directory(path)
         cores = len(os.sched_getaffinity(0))
         count = settings.processes or (None if file.exists() else cores)
-        plan = make_plan(
-            file, count, port + 1, lambda ports: check_ports(settings, [port, *ports]), has_secret=not _asks(settings)
-        )
+        plan = make_plan(file, count, port + 1, check, has_secret=not _asks(settings))
     except OSError as error:
         raise StorageError(f"the directory {path} cannot be used: {error.strerror or error}") from error
     host = _bound_host(settings)
     near = ANY_HOST.get(host, host)
     children = _children(settings, plan, port, near, machines)
     return LocalCluster(children, settings.requirepass, _address(near, port), context).run()
+
+
+def _check_nobody_is_missed(settings: Settings, ports: list[int]) -> None:
+    """Processes that all have no data would found a cluster among themselves, so their ports are listened at first, as
+    that of a node alone is (`server.callers`). Raises UserError, StorageError."""
+    if any(read_identity(Path(settings.dir) / f"p{number}") for number in range(1, len(ports) + 1)):
+        return
+    with borrowed_ports(settings, ports) as listeners:
+        for listener in listen_for_members(listeners, maxclients=0):
+            for sock, _ in listener.early:
+                sock.close()
 
 
 def _port(settings: Settings) -> int:

@@ -11,7 +11,8 @@ import logging
 import os
 import socket
 import stat
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from redraft import __version__
@@ -98,6 +99,18 @@ def check_ports(settings: Settings, ports: Sequence[int]) -> None:
     for port in ports:
         for listener in _bind_port(settings, port, shared=False):
             listener.socket.close()
+
+
+@contextmanager
+def borrowed_ports(settings: Settings, ports: Sequence[int]) -> Iterator[list[Listener]]:
+    """Listen for a while on ports that other processes are to have. Raises UserError."""
+    with ExitStack() as stack:
+        listeners = []
+        for port in ports:
+            for listener in _bind_port(settings, port, shared=False):
+                stack.enter_context(listener.socket)
+                listeners.append(listener)
+        yield listeners
 
 
 def _bind_shared(settings: Settings) -> list[Listener]:

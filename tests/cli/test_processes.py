@@ -9,6 +9,7 @@ import pytest
 from redraft.cli import processes
 from redraft.config_file import parse_text
 from redraft.errors import UserError
+from redraft.server import callers
 from redraft.server.local import Child
 from redraft.settings import Settings
 from redraft.storage.directory import FORMAT, DataDirectory, NodeIdentity
@@ -34,6 +35,7 @@ def started(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, str]]:
             return 0
 
     monkeypatch.setattr(processes, "LocalCluster", Cluster)
+    monkeypatch.setattr(callers, "LISTEN_SECONDS", 0)
     return found
 
 

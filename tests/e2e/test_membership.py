@@ -294,6 +294,29 @@ def test_a_wiped_founder_that_is_started_by_its_old_command_founds_nothing(
     assert not first.directory.exists()
 
 
+def test_a_wiped_machine_of_several_processes_founds_nothing(nodes: Nodes) -> None:
+    port = free_port(3)
+    command = ("--port", str(port), "--processes", "2", "--cluster-secret", "s")
+    first = Server(nodes.directory / "m1", *command)
+    try:
+        first.wait_printed("ready; try")
+        later = Server(nodes.directory / "n3", "--cluster-secret", "s", "--join", f"127.0.0.1:{port + 1}")
+        nodes.servers.append(later)
+        later.wait_printed(f"at 127.0.0.1:{port + 1} is reached")
+    finally:
+        first.stop()
+    shutil.rmtree(first.directory)
+    with subprocess.Popen(
+        [sys.executable, "-c", LISTENS_LONG, "server", "--dir", first.directory, *command],
+        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
+    ) as again:  # fmt: skip
+        assert again.stdout is not None
+        said = again.stdout.readline()
+        again.terminate()
+    assert "takes this address for a member of its cluster" in said
+    assert not list(first.directory.iterdir())
+
+
 def test_every_version_of_the_table_can_be_seen(watched: list[Server]) -> None:
     first, _, third = watched
     newest = asked(third, "table")
