@@ -47,7 +47,7 @@ from redraft.raft.ready import ReadState
 from redraft.resp.encoder import encode
 from redraft.resp.parser import pack_large
 from redraft.resp.reply import NIL_ARRAY
-from redraft.shard.entry import pack
+from redraft.shard.entry import pack_all
 from redraft.shard.shard import UNKNOWN_OUTCOME
 
 if TYPE_CHECKING:
@@ -330,7 +330,7 @@ class Forwarding:
         self._known[session] = leader
         if request.begins_watch:
             session.watches_remotely = True
-        packed = request.packed or b"".join([pack(tuple(argv)) for argv in request.commands])
+        packed = request.packed or pack_all(request.commands)
         group = self._node.shard.group
         self._node.peers.send_request(
             leader,

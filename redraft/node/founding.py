@@ -13,7 +13,7 @@ gone for good, nobody waits for it.
 
 Once all have let it in, the founder records that durably, and never waits for them again.
 
-What is left out: a list all of whose nodes were emptied founds anew, since nobody is left who knows better.
+What is left out: a list all of whose nodes were emptied founds anew, unless a later member is heard (`server.callers`).
 """
 
 from __future__ import annotations

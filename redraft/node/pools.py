@@ -29,12 +29,11 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 from redraft.commands.command import Command, Kind
 from redraft.node.desk import HELD, Desk
 from redraft.node.guests import TOO_LARGE
-from redraft.node.hanging_up import mentions_lost_leader
 from redraft.node.session import NO_REPLY, Session
 from redraft.node.slowlog import shortened
 from redraft.node.spread import is_done, join_replies, new_part
 from redraft.resp.elements import so_many
-from redraft.shard.entry import pack
+from redraft.shard.entry import pack_all
 from redraft.shard.executor import RUN_NS
 
 if TYPE_CHECKING:
@@ -111,7 +110,7 @@ class _Pool:
         """The shares that are not done."""
         self.replies: list[bytes] = []
         self.may_fail = False
-        """Whether a reply may tell of a lost leader."""
+        """Whether a reply may be an error."""
 
 
 class Pools:
@@ -200,7 +199,7 @@ class Pools:
             part.arrival = arrival
             pool.shares.append(_Share(place, part, positions))
             commands = list(map(pool.commands.__getitem__, positions))
-            packed = None if pool.reads else b"".join(map(pack, map(tuple, commands)))
+            packed = None if pool.reads else pack_all(commands)
             if not side.is_visited:
                 side.look_at_clock()
             side.router.route(part, commands, packed, side.leadership.standing or side.leadership.permission())
@@ -242,7 +241,7 @@ class Pools:
             pool.clients = []
         else:
             deque(map(pool.replies.__setitem__, share.positions, so_many(data, len(share.positions))), maxlen=0)
-            pool.may_fail = pool.may_fail or (b"-" in data and mentions_lost_leader(data))
+            pool.may_fail = pool.may_fail or data.startswith(b"-") or b"\n-" in data
             if pool.is_shared and not pool.reads:
                 _note_written(pool, share)
 

@@ -33,7 +33,7 @@ from redraft.node.turns import PIECE_BYTES, walk_ns
 from redraft.resp.encoder import encode, encode_all, encode_error, encode_errors
 from redraft.resp.reply import QUEUED
 from redraft.shard.batch import Batch
-from redraft.shard.entry import pack
+from redraft.shard.entry import pack_all
 from redraft.shard.executor import INTERNAL_ERROR, depends_on_machine
 
 if TYPE_CHECKING:
@@ -76,7 +76,7 @@ def _maybe_packed(commands: list[list[bytes]]) -> bytes | None:
     """The bytes of a run that came inline or has waited; None where it is a single command, or too much for one go."""
     if not 1 < len(commands) <= MOST_PACKED or sum(map(len, chain.from_iterable(commands))) > PIECE_BYTES:
         return None
-    return b"".join([pack(tuple(argv)) for argv in commands])
+    return pack_all(commands)
 
 
 class Context(Protocol):
@@ -288,7 +288,7 @@ class Router:
                 session.backlog.extend(commands[most:])
                 node.turns.rest(session)
                 commands = commands[:most]
-                packed = b"".join([pack(tuple(argv)) for argv in commands])
+                packed = pack_all(commands)
             shard.add_writes(session.segment_for(shard.batch), command, commands, session.database, packed)
         session.last_command = command
         return True

@@ -46,7 +46,7 @@ from redraft.node.session import NO_REPLY, Blocked, Session
 from redraft.resp import elements
 from redraft.resp.encoder import encode
 from redraft.resp.parser import RequestParser
-from redraft.shard.entry import pack
+from redraft.shard.entry import pack_all
 from redraft.shard.shard import UNKNOWN_OUTCOME
 
 if TYPE_CHECKING:
@@ -169,7 +169,7 @@ class Spreads:
             side = self._node.sides[part.side]
             side.stir()
             permission = side.leadership.standing or side.leadership.permission()
-            packed = b"".join([pack(tuple(argv)) for argv in share])  # so writes go with those of other clients
+            packed = pack_all(share)  # so writes go with those of other clients
             side.router.route(part, share, packed, permission)
 
     def _part(self, session: Session, place: int) -> Session:

@@ -75,7 +75,7 @@ def encode_all(values: list[Any], protocol: int) -> bytes:
         return b":%d\r\n" * len(values) % tuple(values)
     if type(values[0]) is CommandError and list(map(type, values)).count(CommandError) == len(values):
         return encode_errors([value.args[0] for value in values])
-    return b"".join([encode(value, protocol) for value in values])
+    return b"".join(encode_each(values, protocol))
 
 
 def encode_errors(texts: list[str]) -> bytes:

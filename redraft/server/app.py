@@ -122,7 +122,7 @@ class App:
         certificates = Certificates(settings)
         listeners = bind_listeners(settings)
         if may_found_again(settings, members):
-            listeners = listen_for_members(listeners, settings.maxclients)
+            listeners = listen_for_members(listeners, settings.maxclients, members)
         http = _open_http(settings, certificates)
         bound = own_address(listeners, tls=settings.tls_cluster)
         with open_directory(

@@ -1,10 +1,12 @@
-"""A node that is about to found a cluster alone listens first whether others miss a member at its address.
+"""A node that is about to found a cluster listens first whether others miss a member at its address.
 
-Theory. A node with an empty directory knows nobody whom it could ask. But if it was a member before, the others keep
-dialling its address (`dialing`), so it hears one of them within their longest pause. Then it founds nothing. Clients
-that connect meanwhile are neither read nor answered: they are handed to the node with their listener. Those beyond
-`maxclients` are closed: if they were kept, the start would lack descriptors, and if they were left waiting, a member
-would wait unheard behind them.
+Theory. A node with an empty directory knows nobody whom it could ask, except the other founders on its list, who may
+have been emptied too. But if it was a member before, the others keep dialling its address (`dialing`), so it hears one
+of them within their longest pause. Then it founds nothing.
+
+Clients and founders that connect meanwhile are neither read nor answered: they are handed to the node with their
+listener. Those beyond `maxclients` are closed: if they were kept, the start would lack descriptors, and if they were
+left waiting, a member would wait unheard behind them.
 
 What this leaves out: members that are down or cut off in that second, and links with TLS, whose greeting cannot be seen
 without taking it. The caller has proved nothing, so a stranger can keep a node from its first start, and from no other.
@@ -13,10 +15,11 @@ without taking it. The caller has proved nothing, so a stranger can keep a node 
 from __future__ import annotations
 
 import logging
+import re
 import selectors
 import socket
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any, NamedTuple
 
 from redraft.errors import UserError
@@ -30,8 +33,9 @@ OVERTIME_SECONDS = 2.0
 """What is ready when the time is over is still looked at, but callers that keep coming hold the start up no longer."""
 SURPLUS_CALLERS = 8
 """So many beyond `maxclients` are kept, the newest ones: a member's greeting comes a moment behind its connection."""
-GREETING = b"\r\n$7\r\nREDRAFT\r\n$4\r\nPEER\r\n"
-"""How the first command of a link goes on behind its number of words (`node.peer_greeting`)."""
+GREETING = re.compile(rb"\*\d\r\n\$7\r\nREDRAFT\r\n\$4\r\nPEER\r\n(?:\$\d+\r\n.*\r\n){2}\$\d+\r\n(\d+)\r\n")
+"""The first command of a link, up to the id of the node that dials (`node.peer_greeting`)."""
+GREETING_BYTES = 256
 
 
 class _Caller(NamedTuple):
@@ -40,9 +44,11 @@ class _Caller(NamedTuple):
     listener: Listener
 
 
-def listen_for_members(listeners: Sequence[Listener], maxclients: int) -> list[Listener]:
+def listen_for_members(
+    listeners: Sequence[Listener], maxclients: int, founders: Collection[int] = ()
+) -> list[Listener]:
     """Accept for `LISTEN_SECONDS`, and return the listeners with the clients that have come. Raises UserError as soon
-    as a node of some cluster dials."""
+    as a node dials that is none of the `founders`."""
     callers: list[_Caller] = []
     deadline = time.monotonic() + LISTEN_SECONDS
     try:
@@ -59,11 +65,11 @@ def listen_for_members(listeners: Sequence[Listener], maxclients: int) -> list[L
                         _accept(selector, key.data, callers)
                     else:
                         selector.unregister(key.fileobj)
-                        if not _look_at(key.data):
+                        if not _look_at(key.data, founders):
                             callers.remove(key.data)
                             key.data.socket.close()
                 while len(callers) > maxclients + SURPLUS_CALLERS:
-                    _send_away(selector, callers.pop(maxclients))
+                    _send_away(selector, callers.pop(maxclients), founders)
     except BaseException:
         for caller in callers:
             caller.socket.close()
@@ -87,22 +93,22 @@ def _accept(selector: selectors.BaseSelector, listener: Listener, callers: list[
     selector.register(sock, selectors.EVENT_READ, callers[-1])
 
 
-def _send_away(selector: selectors.BaseSelector, caller: _Caller) -> None:
+def _send_away(selector: selectors.BaseSelector, caller: _Caller, founders: Collection[int]) -> None:
     """Close the connection of a caller for whom there is no room, after a last look at it. Raises UserError."""
     with caller.socket:
         if caller.socket in selector.get_map():
             selector.unregister(caller.socket)
-            _look_at(caller)
+            _look_at(caller, founders)
 
 
-def _look_at(caller: _Caller) -> bytes:
+def _look_at(caller: _Caller, founders: Collection[int]) -> bytes:
     """The first bytes that a client has sent, which stay unread; none if it has left or is silent. Raises UserError if
-    the caller is a node."""
+    the caller is a node, and none of the founders."""
     try:
-        first = caller.socket.recv(2 + len(GREETING), socket.MSG_PEEK)
+        first = caller.socket.recv(GREETING_BYTES, socket.MSG_PEEK)
     except OSError:
         return b""
-    if first[2:] == GREETING:
+    if (greeting := GREETING.match(first)) and int(greeting[1]) not in founders:
         raise UserError(
             f"redraft: the directory has no data, and a node at {caller.peer[0]} takes this address for a member of"
             " its cluster, so no second cluster is founded here. Take the old member out with redraft remove, and have"

@@ -5,7 +5,7 @@ An empty directory may be new, or that of a node whose data is gone. A node that
 listed nodes (`node.founding`), and one that joins is given a new name; a node alone can ask nobody. So a node with a
 `cluster-secret`, which implies other nodes, founds a cluster alone only with `--bootstrap`: otherwise its usual command
 line would, on an emptied directory, quietly make a second cluster at the address of a member of the first.
-Where there is no secret, or `--bootstrap` was left in the command, it listens for the others first (`callers`).
+And whoever is about to found one listens first whether members that it knows nothing of dial it (`callers`).
 """
 
 from __future__ import annotations
@@ -55,11 +55,14 @@ def members_to_found(settings: Settings) -> dict[NodeId, str]:
 
 
 def may_found_again(settings: Settings, members: dict[NodeId, str]) -> bool:
-    """Whether this start would found a cluster alone, at a port that a member of another may have had. Raises
+    """Whether this start would found a cluster, at a port that a member of another may have had. Raises
     StorageError."""
-    is_alone = not (members or settings.join or settings.await_cluster)
-    is_allowed = settings.bootstrap or not settings.cluster_secret
-    return bool(is_alone and is_allowed and settings.port) and read_identity(Path(settings.dir)) is None
+    if settings.join or settings.await_cluster or not settings.port:
+        return False
+    if settings.shared_port and len({split_address(each)[0] for each in members.values()}) == 1:
+        return False  # the supervisor of this machine's processes has listened for all of them
+    is_allowed = members or settings.bootstrap or not settings.cluster_secret
+    return bool(is_allowed) and read_identity(Path(settings.dir)) is None
 
 
 def open_directory(

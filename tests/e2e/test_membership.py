@@ -269,16 +269,17 @@ def test_a_copy_is_told_to_stop_and_who_is_of_another_cluster_does_not_count(nod
     again = Server(servers[2].directory, "--cluster-secret", "s", "--port", str(servers[2].port))
     assert again.wait() == 1
     assert "has no data: with --bootstrap this node is the first of a new cluster" in again.output
-    nodes.start("n3", "--port", str(servers[2].port), "--initial-cluster", f"1=127.0.0.1:{servers[2].port}")
+    nodes.found("elsewhere").stop()
+    nodes.start("elsewhere", "--port", str(servers[2].port))
     row = asked(servers[0], "status")["nodes"][2]
     assert (row["answers"], row["state"], row["term"]) == (0, "of another cluster", None)
 
 
-@pytest.mark.parametrize("words", [(), ("--cluster-secret", "s", "--bootstrap")])
-def test_a_wiped_founder_that_is_started_by_its_old_command_founds_nothing(
-    nodes: Nodes, words: tuple[str, ...]
-) -> None:
-    command = ("--port", str(free_port()), *words)
+@pytest.mark.parametrize("how", ["", "--cluster-secret s --bootstrap", "--cluster-secret s --initial-cluster 1={}"])
+def test_a_wiped_founder_that_is_started_by_its_old_command_founds_nothing(nodes: Nodes, how: str) -> None:
+    port = free_port()
+    words = how.format(f"127.0.0.1:{port}").split()
+    command = ("--port", str(port), *words)
     first = Server(nodes.directory / "n1", *command).wait_ready()
     second = Server(nodes.directory / "n2", *words[:2], "--join", f"127.0.0.1:{first.port}")
     nodes.servers += [first, second]

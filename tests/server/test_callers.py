@@ -1,4 +1,4 @@
-"""A node that is about to found a cluster alone listens for members, however many clients come meanwhile."""
+"""A node that is about to found a cluster listens for members, however many clients come meanwhile."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from contextlib import ExitStack
 import pytest
 
 from redraft.errors import UserError
+from redraft.node.peer_greeting import VERSION
 from redraft.server import callers
 from redraft.server.connection import Listener
 from redraft.shard.entry import pack
@@ -30,12 +31,27 @@ def call(listener: Listener, stack: ExitStack) -> socket.socket:
     return stack.enter_context(socket.create_connection(listener.socket.getsockname()))
 
 
+def greeting(sender: int) -> bytes:
+    return pack((b"REDRAFT", b"PEER", VERSION, b"cluster", b"%d" % sender, b"1", b"00" * 16, b"\r\n"))
+
+
+def test_other_founders_wait_and_who_has_joined_since_is_heard(listener: Listener) -> None:
+    with ExitStack() as stack:
+        call(listener, stack).sendall(greeting(2))
+        (heard,) = callers.listen_for_members([listener], 16, founders=[1, 2])
+        ((founder, _),) = heard.early
+        assert stack.enter_context(founder).recv(1000) == greeting(2)
+        call(listener, stack).sendall(greeting(3))
+        with pytest.raises(UserError, match="no second cluster is founded here"):
+            callers.listen_for_members([listener], 16, founders=[1, 2])
+
+
 @pytest.mark.parametrize("maxclients", [1, 10_000])
 def test_a_member_is_heard_behind_a_crowd_of_clients(listener: Listener, maxclients: int) -> None:
     with ExitStack() as stack:
         for _ in range(CROWD):
             call(listener, stack)
-        call(listener, stack).sendall(pack((b"REDRAFT", b"PEER", b"7")))
+        call(listener, stack).sendall(greeting(4))
         with pytest.raises(UserError, match="no second cluster is founded here"):
             callers.listen_for_members([listener], maxclients)
 
