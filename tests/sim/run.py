@@ -26,6 +26,7 @@ from sim.lagging import LaggingReplicas
 from sim.log_chaos import LogChaos, LostEntriesChaos
 from sim.long_scripts import LongScripts
 from sim.occasions import Occasions
+from sim.crowds import Crowds
 from sim.operators import Operators
 from sim.relays import Relays
 from sim.replica_chaos import ReplicaChaos
@@ -170,6 +171,7 @@ class Run:
             Operators(self.clients, self.chaos),
             LongScripts(self.clients, self.chaos),
             LaggingReplicas(self.clients, self.chaos),
+            Crowds(self.clients, self.chaos, has_them=not (self.chaos.evicts or beyond_disks)),
         ]
 
     def go(self, virtual_ns: int) -> None:

@@ -30,4 +30,13 @@ OF_SHARDS = (
     Mutation("let-go-in-words", "a node says that it has let go of a shard, and has not", (
         ("node/placing.py", "if self._has_too_much(side, record):", "if False:"),
     ), shards=2, copies=3),
+    Mutation("pool-out-of-order", "a pool's calls for one shard are executed in another order than they came in", (
+        ("node/pools.py", "sorted(range(len(places)), key=", "sorted(range(len(places))[::-1], key="),
+    ), shards=3, only="crowd"),
+    Mutation("pool-answers-early", "a client of a pool is answered when the shard of its first key is done", (
+        ("node/pools.py", "undone.isdisjoint(pool.places[start:end])", "undone.isdisjoint(pool.places[start:][:1])"),
+    ), shards=3, only="crowd"),
+    Mutation("pool-by-the-first-client", "the clients of a pool get the replies of the first one", (
+        ("node/pools.py", 'b"".join(pool.replies[start:end])', 'b"".join(pool.replies[: end - start])'),
+    ), shards=3, only="crowd"),
 )  # fmt: skip

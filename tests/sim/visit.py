@@ -32,7 +32,12 @@ class Visit:
 
     def send(self, *commands: Sequence[object]) -> None:
         """Send commands in one pipeline."""
-        self._connection.send(near=True, data=b"".join(pack(tuple(map(as_word, each))) for each in commands))
+        self._connection.send(near=True, data=_packed(commands))
+
+    def hand_in(self, *commands: Sequence[object]) -> None:
+        """As `send`, but the node has them at once. Nothing that was sent may still be on its way."""
+        if not self._is_over and (end := self._connection.wires[0].end) is not None:
+            end.arrived(_packed(commands))
 
     def leave(self) -> None:
         """Hang up."""
@@ -50,3 +55,7 @@ class Visit:
     def ended(self) -> None:
         """The node has hung up, or is gone."""
         self.leave()
+
+
+def _packed(commands: Sequence[Sequence[object]]) -> bytes:
+    return b"".join(pack(tuple(map(as_word, each))) for each in commands)
