@@ -16,6 +16,7 @@ from sim.chaos import LULL_NS, Chaos
 from sim.choirs import Choirs
 from sim.clients import Clients
 from sim.cluster import Cluster
+from sim.crowds import Crowds
 from sim.events import MS, SECOND
 from sim.expiry import Expiry
 from sim.full_disks import FullDisks
@@ -26,7 +27,6 @@ from sim.lagging import LaggingReplicas
 from sim.log_chaos import LogChaos, LostEntriesChaos
 from sim.long_scripts import LongScripts
 from sim.occasions import Occasions
-from sim.crowds import Crowds
 from sim.operators import Operators
 from sim.relays import Relays
 from sim.replica_chaos import ReplicaChaos
