@@ -51,7 +51,8 @@ class LinkKeeper:
     def look(self) -> None:
         """Look at who the members are."""
         node = self.machine.node
-        heard = tuple(node.members.announced_addresses.items())
+        # What a node has said of its address counts only while it has a link to here.
+        heard = (*node.members.announced_addresses.items(), *node.incoming.linked_from())
         seen = (node.config.table, *(raft.conf for _, raft in self.machine.rafts()))
         if self._seen[1:] == seen and self._seen[0] == heard:
             return

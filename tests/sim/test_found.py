@@ -6,11 +6,14 @@ from typing import Any
 
 import pytest
 
+from redraft.cluster.changes import Announce
+from redraft.cluster.config_group import Proposal
 from redraft.ids import NodeId
 from redraft.node.flusher import Phase
 from sim.asking import Asking
 from sim.clients import Clients
 from sim.cluster import Cluster
+from sim.dials import address_of
 from sim.events import MS, SECOND
 from sim.invariants import Invariants
 from sim.machine import Machine, Speeds
@@ -295,3 +298,25 @@ def test_a_new_node_does_not_take_a_founder_on_an_empty_directory_for_the_real_o
     assert founder.up, founder.why_down
     cluster.calm()
     cluster.settle()
+
+
+def test_a_node_that_comes_back_is_dialled_where_it_says_though_the_table_has_its_copys_address() -> None:
+    """A server looks at the addresses all the time. The simulator did not where a node said the same as before."""
+    shell = Shell()
+    shell.line("until leader")
+    shell.line("bind")
+    shell.line("run 2000")
+    cluster = shell.cluster
+    (leader,) = [each for each in cluster.up() if each.node.config.raft.leader is not None]
+    away = next(each for each in cluster.up() if each is not leader)
+    record = leader.node.config.table.nodes[away.id]
+    away.kill()
+    cluster.run(SECOND)
+    by_its_copy = Announce(away.id, address_of(9), record.incarnation, record.level)
+    assert leader.node.config.propose(Proposal(away.id, 1, by_its_copy))
+    cluster.run(3 * SECOND)
+    assert leader.keeper.addresses[away.id] == address_of(9)
+    away.start()
+    cluster.settle(20 * SECOND)
+    cluster.run(SECOND)
+    assert leader.node.config.table.nodes[away.id] == record
