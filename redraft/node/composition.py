@@ -147,7 +147,7 @@ def new_node(settings: Settings, clock: Clock, random: Random, table: CommandTab
             node.reaper.step()  # what was due meanwhile is removed before anybody counts
 
     node.pause = Pause(node.desk, clock, follow_pause)
-    node.desk.on_close = [node.observer.remove_monitor, node.turns.forget, node.channels.forget]
+    node.desk.on_close = [node.observer.remove_monitor, node.turns.forget, node.channels.forget, node.pools.forget]
     return node
 
 

@@ -16,6 +16,8 @@ The first shard executes `GET a`, `GET d` as one run, and the second `GET b`, `G
 A client has a pool of its own where its commands differ or may take long, and where what becomes of them depends on who
 has sent them: it may read stale data, there is a limit to what it is owed, or SLOWLOG is to show nearly everything.
 
+What this leaves out: the calls of a client that has gone are still executed if they are in one share with another's.
+
 Invariants (`check`): a session is in one pool at most, and blocked meanwhile; a part is free or has one share.
 """
 
@@ -271,6 +273,17 @@ class Pools:
             else:
                 desk.answer(session, b"".join(pool.replies[start:end]))
         pool.clients = waiting
+
+    def forget(self, session: Session) -> None:
+        """A session is gone: drop the shares that nobody waits for any more, as far as they are not begun."""
+        if session.blocked is not HELD or session.is_guest:
+            return
+        desk = self._node.desk
+        for pool in self.under_way:
+            for share in [each for each in pool.shares if all(pool.senders[at].closed for at in each.positions)]:
+                pool.shares.remove(share)
+                desk.close(desk.parts.pop(share.part.id))
+        self.under_way = [pool for pool in self.under_way if pool.shares]
 
     def client_behind(self, part: Session, words: list[bytes]) -> Session:
         """The client that has sent a command, given as SLOWLOG shows it, if `part` executes it for a pool; else `part`.

@@ -241,3 +241,18 @@ def test_what_changes_nothing_is_not_logged(world: WorldOfFour) -> None:
     ends = [side.shard.raft.last_index for side in world.node.sides]
     assert client.pipeline(*run) == [0] * len(KEYS)
     assert [side.shard.raft.last_index for side in world.node.sides] == ends
+
+
+def test_what_waits_for_a_leader_is_dropped_with_its_client() -> None:
+    fleet = fleet_of_four()
+    introduce(fleet[2], fleet.settle, "INCR {}", "DECR {}")
+    killed, other, operator = [fleet[2].connect() for _ in range(3)]
+    fleet.kill(1)
+    killed.ask(f"INCR {key_of(0)}", f"INCR {key_of(1)}")
+    assert say(fleet, other, f"DECR {key_of(0, 1)}", f"DECR {key_of(1, 1)}") == []
+    assert say(fleet, operator, f"CLIENT KILL ID {killed.id}") == [1]
+    fleet.pass_time(3000)
+    assert other.replies() == [-1, -1]
+    assert say(fleet, operator, f"GET {key_of(0)}", f"GET {key_of(1)}") == [None, b"1"]
+    assert not fleet[2].node.pools.under_way
+    assert not fleet[2].node.desk.parts
