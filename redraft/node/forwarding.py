@@ -511,10 +511,13 @@ class Forwarding:
         self._finish(request, encode(CommandError(text), request.session.protocol) * count)
 
     def give_up(self) -> None:
-        """This node stops, and waits for no answers any more."""
-        for request in [each for each in self._requests.values() if each.to != NO_NODE]:
-            if request.writes or request.token:
+        """This node stops, and waits for no answers any more. A share (`spread`, `pools`) is answered even if it has
+        changed nothing, since its client must hear of what other shards have done."""
+        for request in list(self._requests.values()):
+            if request.to != NO_NODE and (request.writes or request.token):
                 self._fail(request, UNKNOWN_OUTCOME)
+            elif request.session.whole is not None and not request.is_internal:
+                self._fail(request, NO_LEADER)
 
     def on_lost(self, peer: NodeId) -> None:
         """A link with a node is lost: the requests sent to it may or may not have been executed."""

@@ -256,3 +256,26 @@ def test_what_waits_for_a_leader_is_dropped_with_its_client() -> None:
     assert say(fleet, operator, f"GET {key_of(0)}", f"GET {key_of(1)}") == [None, b"1"]
     assert not fleet[2].node.pools.under_way
     assert not fleet[2].node.desk.parts
+
+
+@pytest.mark.parametrize(
+    ("commands", "expected"),
+    [
+        (["SET {0} v", "SET {1} v"], ["CLUSTER", "b'OK'"]),
+        (["GET {0}", "SET {1} v"], ["CLUSTER", "b'OK'"]),
+        (["MSET {0} v {1} v"], ["UNKNOWN"]),
+    ],
+)
+def test_a_node_that_stops_tells_what_was_done_though_a_share_has_no_leader(
+    commands: list[str], expected: list[str]
+) -> None:
+    """A client that loses its connection without an answer takes it that nothing was executed."""
+    fleet = fleet_of_four()
+    introduce(fleet[3], fleet.settle, "SET {} v", "GET {}")
+    client = fleet[3].connect()
+    fleet.kill(1)
+    assert say(fleet, client, *[each.format(key_of(0), key_of(1)) for each in commands]) == []
+    while not fleet[3].node.stopping.may_stop():
+        fleet.pass_time(100, paused=(2, 3))  # so nobody is elected
+    fleet[3].tick()
+    assert [str(reply)[:7] for reply in client.replies()] == expected
