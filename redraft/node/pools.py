@@ -26,6 +26,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import defaultdict, deque
 from collections.abc import Sequence
+from itertools import chain
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from redraft.commands.command import Command, Kind
@@ -34,7 +35,7 @@ from redraft.node.guests import TOO_LARGE
 from redraft.node.session import NO_REPLY, Session
 from redraft.node.slowlog import shortened
 from redraft.node.spread import is_done, join_replies, new_part
-from redraft.resp.elements import so_many
+from redraft.resp.elements import so_many, so_many_values
 from redraft.shard.entry import pack_all
 from redraft.shard.executor import RUN_NS
 
@@ -48,6 +49,8 @@ if TYPE_CHECKING:
 
 MOST_CALLS = 2000
 """A pool with so many calls takes no further clients: about a turn's worth (`turns`)."""
+MOST_BYTES = 1 << 20
+"""The writes of several clients are not pooled beyond this size, since a share becomes one request and one entry."""
 MOST_FREE = 2
 """How many parts are kept for each shard. To make one and to end it costs as much as to execute a share."""
 APART_MS = 1000
@@ -92,7 +95,7 @@ class _Pool:
 
     __slots__ = (
         "clients", "commands", "is_shared", "map_version", "may_fail", "places", "reads", "replies", "senders",
-        "shares",
+        "shares", "size",
     )  # fmt: skip
 
     def __init__(self, map_version: int, *, reads: bool, is_shared: bool) -> None:
@@ -102,6 +105,8 @@ class _Pool:
         """Whether it is known to hold reads only."""
         self.is_shared = is_shared
         self.commands: list[list[bytes]] = []
+        self.size = 0
+        """About how many bytes its writes have, if it is shared."""
         self.places: list[int] = []
         """The place of each call's shard."""
         self.senders: list[Session] = []
@@ -113,6 +118,10 @@ class _Pool:
         self.replies: list[bytes] = []
         self.may_fail = False
         """Whether a reply may be an error."""
+
+    def has_room(self, size: int) -> bool:
+        """Whether it takes another client, whose writes have so many bytes."""
+        return len(self.commands) < MOST_CALLS and self.size + size <= MOST_BYTES
 
 
 class Pools:
@@ -140,15 +149,19 @@ class Pools:
         is_stale = session.reads_stale or node.settings.read_consistency == "stale"
         return "fast" in command.flags and not is_stale and node.steady_ms >= self._apart_until_ms
 
-    def take(self, session: Session, command: Command | None, commands: list[list[bytes]], places: list[int]) -> None:
+    def take(
+        self, session: Session, command: Command | None, commands: list[list[bytes]], places: list[int], size: int = 0
+    ) -> None:
         """Have the shards in `places` execute a plain client's calls; it does nothing else until they are answered.
-        `command` is what all of them call, or None where they differ."""
+        `command` is what all of them call, or None where they differ; `size` is their bytes, where that is known."""
         Desk.hold(session)
         if command is not None and self.may_share(session, command, commands[0]):
             kind = (command, session.database, session.protocol)
+            size = 0 if command.kind is Kind.DATA_READ else size or sum(map(len, chain.from_iterable(commands)))
             pool = self._open.get(kind)
-            if pool is None or len(pool.commands) >= MOST_CALLS or pool.map_version != self._node.slot_map.version:
+            if pool is None or not pool.has_room(size) or pool.map_version != self._node.slot_map.version:
                 pool = self._open[kind] = self._new_pool(command, is_shared=True)
+            pool.size += size
         else:
             pool = self._new_pool(command, is_shared=False)
         start = len(pool.commands)
@@ -242,7 +255,8 @@ class Pools:
                     self._node.desk.hang_up(session)
             pool.clients = []
         else:
-            deque(map(pool.replies.__setitem__, share.positions, so_many(data, len(share.positions))), maxlen=0)
+            replies = (so_many_values if pool.reads else so_many)(data, len(share.positions))
+            deque(map(pool.replies.__setitem__, share.positions, replies), maxlen=0)
             pool.may_fail = pool.may_fail or data.startswith(b"-") or b"\n-" in data
             if pool.is_shared and not pool.reads:
                 _note_written(pool, share)

@@ -173,7 +173,7 @@ class Switch:
             if self._node.sides[place].serves or not self._pools_reads(session, commands, place):
                 self._hand(place, session, commands, packed, permission)
             return
-        if known and self._pools(session, run, commands, known):
+        if known and self._pools(session, run, commands, known, len(packed or b"")):
             return
         begin = place = 0
         places, by_one_key = slot_map.places, self._by_one_key
@@ -253,9 +253,12 @@ class Switch:
                 break
         return keys
 
-    def _pools(self, session: Session, run: Command | None, commands: list[list[bytes]], places: list[int]) -> bool:
+    def _pools(
+        self, session: Session, run: Command | None, commands: list[list[bytes]], places: list[int], size: int
+    ) -> bool:
         """Divide a pipeline among its shards, as far as `places` are known, if it is a `run` of one command or other
-        nodes lead some of them. Returns whether it did. Later commands wait for their turn."""
+        nodes lead some of them. Returns whether it did. Later commands wait for their turn. For `size` see
+        `Pools.take`."""
         node, wanted = self._node, {*places}
         if len(wanted) < 2 or session.is_guest or not (session.plain and node.plain):
             return False
@@ -268,7 +271,7 @@ class Switch:
         if session.segments:
             count = 0  # the shards must see what it has written before
         else:
-            node.pools.take(session, run, commands[:count], places[:count])
+            node.pools.take(session, run, commands[:count], places[:count], size)
         if count < len(commands):
             session.backlog.extend(commands[count:])
         return True

@@ -46,18 +46,21 @@ def replies(data: bytes, at: int = 0) -> list[bytes]:
 
 def so_many(data: bytes, count: int) -> list[bytes]:
     """Split `data` into exactly `count` replies. Raises ValueError if it has more or fewer."""
-    if count == 1 and data and _end(data, 0) == len(data):
-        return [data]
-    if len(data) < count * SHORT_BYTES:
-        if data.count(b"\r\n") == count and data.endswith(b"\r\n") and len(lines := data.splitlines(True)) == count:
-            return lines  # every reply has at least one line, so here each has just one
-        strings: list[bytes] = _PLAIN_STRING.findall(data)
-        if len(strings) == count and sum(map(len, strings)) == len(data):
-            return strings
+    if data.count(b"\r\n") == count and data.endswith(b"\r\n") and len(lines := data.splitlines(True)) == count:
+        return lines  # every reply has at least one line, so here each has just one
     found = replies(data)
     if len(found) != count:
         raise ValueError(f"{len(found)} replies in place of {count}")
     return found
+
+
+def so_many_values(data: bytes, count: int) -> list[bytes]:
+    """As `so_many`, and faster where the replies are short strings and nulls. Their sizes are not checked."""
+    if 1 < count > len(data) // SHORT_BYTES:
+        strings: list[bytes] = _PLAIN_STRING.findall(data)
+        if len(strings) == count and sum(map(len, strings)) == len(data):
+            return strings
+    return so_many(data, count)
 
 
 def array(parts: list[bytes]) -> bytes:

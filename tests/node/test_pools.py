@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from redraft.ids import SLOT_COUNT
-from redraft.node import guests
+from redraft.node import guests, pools
 from redraft.shard.executor import Executor
 from redraft.slots import key_slot
 from support.fleet import Fleet, say
@@ -93,6 +93,14 @@ def test_a_shard_executes_one_run_for_all_clients(world: WorldOfFour, runs: list
     world.settle()
     assert [len(client.replies()) for client in clients] == [4] * 5
     assert runs == [5] * 4
+
+
+def test_large_writes_are_not_pooled_with_others(world: WorldOfFour, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pools, "MOST_BYTES", 1000)
+    introduce(world, world.settle, "SET {} v")
+    for size in (10, 10, 1000, 10, 10, 10):
+        world.connect().ask(f"SET {key_of(0)} {'v' * size}", f"SET {key_of(1)} v")
+    assert [len(pool.clients) for pool in world.node.pools.gathered] == [2, 1, 3]
 
 
 def test_a_client_does_not_wait_for_a_shard_that_only_others_have_asked_for() -> None:
