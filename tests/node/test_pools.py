@@ -10,6 +10,7 @@ import pytest
 
 from redraft.ids import SLOT_COUNT
 from redraft.node import guests, pools
+from redraft.shard.entry import pack_all
 from redraft.shard.executor import Executor
 from redraft.slots import key_slot
 from support.fleet import Fleet, say
@@ -99,7 +100,8 @@ def test_large_writes_are_not_pooled_with_others(world: WorldOfFour, monkeypatch
     monkeypatch.setattr(pools, "MOST_BYTES", 1000)
     introduce(world, world.settle, "SET {} v")
     for size in (10, 10, 1000, 10, 10, 10):
-        world.connect().ask(f"SET {key_of(0)} {'v' * size}", f"SET {key_of(1)} v")
+        sent = [[b"SET", key_of(0).encode(), b"v" * size], [b"SET", key_of(1).encode(), b"v"]]
+        world.node.receive(world.connect().session, pack_all(sent))
     assert [len(pool.clients) for pool in world.node.pools.gathered] == [2, 1, 3]
 
 
