@@ -4,8 +4,9 @@ Theory. A shard executes a run of one command for little more than a single call
 another node as one request. But a pipeline of sixteen calls with keys in sixteen shards has no runs for any of them.
 So what a tick brings of the same command, for the same database and by the same protocol, is put into one *pool*,
 whoever has sent it, and the pool is divided by shards. Each share is done for a *part*, as in `spread`, so it goes the
-way of any command, to whoever leads its shard. A client is answered, in its own order, as soon as the shards of its own
-keys are done: it does not wait for a shard that only others have asked for.
+way of any command, to whoever leads its shard; only reads that this node may answer at once need none. A client is
+answered, in its own order, as soon as the shards of its own keys are done: it does not wait for a shard that only
+others have asked for.
 
 For a client nothing differs from shards that look at one command after the other. Its calls for one key stay in their
 order, and what it sends at once has no order between keys.
@@ -26,7 +27,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import defaultdict, deque
 from collections.abc import Sequence
-from itertools import chain
+from itertools import chain, repeat
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from redraft.commands.command import Command, Kind
@@ -36,6 +37,7 @@ from redraft.node.session import NO_REPLY, Session
 from redraft.node.slowlog import shortened
 from redraft.node.spread import is_done, join_replies, new_part
 from redraft.resp.elements import so_many, so_many_values
+from redraft.resp.encoder import encode_each
 from redraft.shard.entry import pack_all
 from redraft.shard.executor import RUN_NS
 
@@ -46,6 +48,7 @@ if TYPE_CHECKING:
     from redraft.node.slot_map import SlotMap
     from redraft.node.turns import Turns
     from redraft.settings import Settings
+    from redraft.shard.shard import Shard
 
 MOST_CALLS = 2000
 """A pool with so many calls takes no further clients: about a turn's worth (`turns`)."""
@@ -64,6 +67,7 @@ class Side(Protocol):
     is_visited: bool
     leadership: Leadership
     router: Router
+    shard: Shard
 
     def look_at_clock(self) -> None: ...
 
@@ -94,14 +98,16 @@ class _Pool:
     """Calls of some clients that are divided together."""
 
     __slots__ = (
-        "clients", "commands", "is_shared", "map_version", "may_fail", "places", "reads", "replies", "senders",
-        "shares", "size",
+        "clients", "command", "commands", "is_shared", "map_version", "may_fail", "places", "reads", "replies",
+        "senders", "shares", "size",
     )  # fmt: skip
 
-    def __init__(self, map_version: int, *, reads: bool, is_shared: bool) -> None:
+    def __init__(self, command: Command | None, map_version: int, *, is_shared: bool) -> None:
+        self.command = command
+        """What all of its calls name; None where they differ."""
         self.map_version = map_version
         """The version of the map of slots that `places` goes by."""
-        self.reads = reads
+        self.reads = command is not None and command.kind is Kind.DATA_READ
         """Whether it is known to hold reads only."""
         self.is_shared = is_shared
         self.commands: list[list[bytes]] = []
@@ -118,6 +124,10 @@ class _Pool:
         self.replies: list[bytes] = []
         self.may_fail = False
         """Whether a reply may be an error."""
+
+    def put(self, positions: list[int], replies: list[bytes]) -> None:
+        """Put the replies to some calls in their places."""
+        deque(map(self.replies.__setitem__, positions, replies), maxlen=0)
 
     def has_room(self, size: int) -> bool:
         """Whether it takes another client, whose writes have so many bytes."""
@@ -173,9 +183,8 @@ class Pools:
             session.last_command = command
 
     def _new_pool(self, command: Command | None, *, is_shared: bool) -> _Pool:
-        reads = command is not None and command.kind is Kind.DATA_READ
-        self.has_writes = self.has_writes or not reads
-        self.gathered.append(pool := _Pool(self._node.slot_map.version, reads=reads, is_shared=is_shared))
+        self.gathered.append(pool := _Pool(command, self._node.slot_map.version, is_shared=is_shared))
+        self.has_writes = self.has_writes or not pool.reads
         return pool
 
     def begin(self) -> None:
@@ -205,19 +214,26 @@ class Pools:
         pool.replies = [b""] * len(order)
         self.under_way.append(pool)
         node.turns.begin()
-        arrival, start = next(node.desk.moments), 0
+        arrival, start, most_read = next(node.desk.moments), 0, 0
+        if pool.command is not None and pool.reads and pool.is_shared:
+            most_read = node.turns.next_look(pool.command) * len(pool.clients)
         while start < len(order):
             place = places[order[start]]
             end = bisect_right(order, place, start, key=places.__getitem__)
             positions, start = order[start:end], end
-            part, side = self._part(pool, place), node.sides[place]
-            part.arrival = arrival
-            pool.shares.append(_Share(place, part, positions))
-            commands = list(map(pool.commands.__getitem__, positions))
-            packed = None if pool.reads else pack_all(commands)
+            side, commands = node.sides[place], list(map(pool.commands.__getitem__, positions))
             if not side.is_visited:
                 side.look_at_clock()
-            side.router.route(part, commands, packed, side.leadership.standing or side.leadership.permission())
+            permission = side.leadership.standing or side.leadership.permission()
+            if permission is None or len(commands) > most_read or not _read(pool, side.shard, commands, positions):
+                part = self._part(pool, place)
+                part.arrival = arrival
+                pool.shares.append(_Share(place, part, positions))
+                side.router.route(part, commands, None if pool.reads else pack_all(commands), permission)
+        if not pool.shares:
+            self.under_way.remove(pool)
+        if most_read:
+            self._answer(pool)
 
     def _part(self, pool: _Pool, place: int) -> Session:
         node, first = self._node, pool.clients[0][0]
@@ -255,8 +271,7 @@ class Pools:
                     self._node.desk.hang_up(session)
             pool.clients = []
         else:
-            replies = (so_many_values if pool.reads else so_many)(data, len(share.positions))
-            deque(map(pool.replies.__setitem__, share.positions, replies), maxlen=0)
+            pool.put(share.positions, (so_many_values if pool.reads else so_many)(data, len(share.positions)))
             pool.may_fail = pool.may_fail or data.startswith(b"-") or b"\n-" in data
             if pool.is_shared and not pool.reads:
                 _note_written(pool, share)
@@ -320,6 +335,16 @@ class Pools:
         assert len({*busy, *free}) == len(busy) + len(free)
         assert all(part.id in self._node.desk.parts for part in busy)
         assert not any(part.out or part.is_owed() or part in self._node.desk.outgoing for part in free)
+
+
+def _read(pool: _Pool, shard: Shard, commands: list[list[bytes]], positions: list[int]) -> bool:
+    """Execute a share of reads without a part, as `crowd` does, unless a key is due. Returns whether it did."""
+    command, first = pool.command, pool.clients[0][0]
+    if command is None or shard.present.finds_due(command, commands, first.database):
+        return False
+    takers = list(zip(map(pool.senders.__getitem__, positions), repeat(1)))
+    pool.put(positions, encode_each(shard.read_for(takers, command, commands, first.database), first.protocol))
+    return True
 
 
 def _note_written(pool: _Pool, share: _Share) -> None:

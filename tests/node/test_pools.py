@@ -160,11 +160,13 @@ def test_a_pause_that_begins_in_the_same_tick_holds_what_is_pooled(world: WorldO
     assert client.replies() == [1, 1]
 
 
+@pytest.mark.parametrize("name", ["STRLEN", "INCR"])
 def test_a_slow_call_is_told_with_the_client_that_has_sent_it(
-    world: WorldOfFour, monkeypatch: pytest.MonkeyPatch
+    world: WorldOfFour, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
-    introduce(world, world.settle, "STRLEN {}")
-    command = world.node.table.by_name[b"STRLEN"]
+    introduce(world, world.settle, name + " {}")
+    command = world.node.table.by_name[name.encode()]
+    monkeypatch.setattr(command, "run", None)
 
     def slow(_: object, argv: list[bytes]) -> int:
         world.clock.ns += 20_000_000 * (argv[1] == key_of(1, 1).encode())
@@ -172,7 +174,7 @@ def test_a_slow_call_is_told_with_the_client_that_has_sent_it(
 
     monkeypatch.setattr(command, "handler", slow)
     for number in range(2):
-        world.connect(f"10.0.0.{number}:1").ask(f"STRLEN {key_of(0)}", f"STRLEN {key_of(1, number)}")
+        world.connect(f"10.0.0.{number}:1").ask(f"{name} {key_of(0)}", f"{name} {key_of(1, number)}")
     world.settle()
     assert [entry[4] for entry in world.connect()("SLOWLOG GET")] == [b"10.0.0.1:1"]
 
@@ -289,3 +291,10 @@ def test_a_node_that_stops_tells_what_was_done_though_a_share_has_no_leader(
         fleet.pass_time(100, paused=(2, 3))  # so nobody is elected
     fleet[3].tick()
     assert [str(reply)[:7] for reply in client.replies()] == expected
+
+
+def test_a_key_that_is_due_is_gone_for_pooled_reads(world: WorldOfFour) -> None:
+    client = world.connect()
+    assert client.pipeline(f"SET {key_of(1)} v PX 40", f"SET {key_of(2)} v", "GET other") == [*OK * 2, None]
+    world.clock.ns += 41_000_000
+    assert client.pipeline(f"GET {key_of(1)}", f"GET {key_of(2)}") == [None, b"v"]
