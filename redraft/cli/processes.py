@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 import socket
+from collections.abc import Collection
 from pathlib import Path
 
 from redraft.addresses import split_address
@@ -22,7 +23,7 @@ from redraft.errors import StorageError, UserError
 from redraft.ids import NodeId
 from redraft.server.callers import listen_for_members
 from redraft.server.certificates import Certificates
-from redraft.server.first_start import founder, members_to_found
+from redraft.server.first_start import are_on_one_host, founder, members_to_found
 from redraft.server.listeners import borrowed_ports, check_ports
 from redraft.server.local import Child, LocalCluster
 from redraft.settings import Settings
@@ -47,8 +48,8 @@ def run(settings: Settings) -> int:
 
     def check(ports: list[int]) -> None:
         check_ports(settings, [port, *ports])
-        if not (machines or _asks(settings)):
-            _check_nobody_is_missed(settings, ports)
+        if not _asks(settings) and are_on_one_host(machines):
+            _check_nobody_is_missed(settings, ports, _members(machines, len(ports)))
 
     try:
         make_directory(path)
@@ -63,13 +64,13 @@ def run(settings: Settings) -> int:
     return LocalCluster(children, settings.requirepass, _address(near, port), context).run()
 
 
-def _check_nobody_is_missed(settings: Settings, ports: list[int]) -> None:
+def _check_nobody_is_missed(settings: Settings, ports: list[int], founders: Collection[int]) -> None:
     """Processes that all have no data would found a cluster among themselves, so their ports are listened at first, as
     that of a node alone is (`server.callers`). Raises UserError, StorageError."""
     if any(read_identity(Path(settings.dir) / f"p{number}") for number in range(1, len(ports) + 1)):
         return
     with borrowed_ports(settings, ports) as listeners:
-        for listener in listen_for_members(listeners, maxclients=0):
+        for listener in listen_for_members(listeners, maxclients=0, founders=founders):
             for sock, _ in listener.early:
                 sock.close()
 
@@ -96,11 +97,7 @@ def _children(settings: Settings, plan: Plan, port: int, near: str, machines: di
     if split_address(here)[0] in ANY_HOST:
         raise UserError("redraft: other nodes need an address to reach these at: say it with --announce-address")
     most = max(machines, default=machine)
-    members = {
-        (number - 1) * most + each: _behind(address, number)
-        for each, address in sorted((machines or {machine: here}).items())
-        for number in range(1, count + 1)
-    }
+    members = _members(machines or {machine: here}, count)
     shared: dict[str, object] = {
         "shared-port": port, "processes": 1, "zone": settings.zone or socket.gethostname(), "bootstrap": "no",
         "node-id": 0,
@@ -125,6 +122,15 @@ def _children(settings: Settings, plan: Plan, port: int, near: str, machines: di
         lines = "".join(f"{name} {quote(str(value))}\n" for name, value in own.items())
         children.append(Child(f"p{number}", _address(near, own_port), (), settings.text() + lines))
     return children
+
+
+def _members(machines: dict[NodeId, str], count: int) -> dict[int, str]:
+    """The address of each founder, where each machine has `count` processes."""
+    return {
+        (number - 1) * max(machines) + each: _behind(address, number)
+        for each, address in sorted(machines.items())
+        for number in range(1, count + 1)
+    }
 
 
 def _asks(settings: Settings) -> bool:

@@ -54,12 +54,17 @@ def members_to_found(settings: Settings) -> dict[NodeId, str]:
     return members
 
 
+def are_on_one_host(members: dict[NodeId, str]) -> bool:
+    """Whether a list names no more than one host."""
+    return len({split_address(each)[0] for each in members.values()}) <= 1
+
+
 def may_found_again(settings: Settings, members: dict[NodeId, str]) -> bool:
     """Whether this start would found a cluster, at a port that a member of another may have had. Raises
     StorageError."""
     if settings.join or settings.await_cluster or not settings.port:
         return False
-    if settings.shared_port and len({split_address(each)[0] for each in members.values()}) == 1:
+    if settings.shared_port and members and are_on_one_host(members):
         return False  # the supervisor of this machine's processes has listened for all of them
     is_allowed = members or settings.bootstrap or not settings.cluster_secret
     return bool(is_allowed) and read_identity(Path(settings.dir)) is None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,8 @@ from redraft.cli import processes
 from redraft.config_file import parse_text
 from redraft.errors import UserError
 from redraft.server import callers
+from redraft.server.connection import Listener
+from redraft.server.first_start import may_found_again, members_to_found
 from redraft.server.local import Child
 from redraft.settings import Settings
 from redraft.storage.directory import FORMAT, DataDirectory, NodeIdentity
@@ -88,3 +91,29 @@ def test_a_directory_may_have_any_name(tmp_path: Path, started: list[dict[str, s
     path = tmp_path / 'the "new"\\data'
     start(path)
     assert [each["dir"] for each in started] == [f"{path}/p1", f"{path}/p2"]
+
+
+@pytest.mark.parametrize(
+    ("machines", "founders"),
+    [("", []), ("1=127.0.0.1:7000", [1, 2]), ("1=127.0.0.1:7000,2=127.0.0.1:7010", [1, 2, 3, 4]),
+     ("1=127.0.0.1:7000,2=10.0.0.2:7010", [1, 2, 3, 4])],
+)  # fmt: skip
+def test_the_port_of_a_new_process_is_listened_at_once_whatever_the_list(
+    path: Path, started: list[dict[str, str]], monkeypatch: pytest.MonkeyPatch, machines: str, founders: list[int]
+) -> None:
+    """Either the supervisor listens for later members, or the process does."""
+    passed_over: list[list[int]] = []
+
+    def listen(_: object, maxclients: int, founders: Collection[int] = ()) -> list[Listener]:
+        passed_over.append(sorted(founders))
+        return []
+
+    monkeypatch.setattr(processes, "listen_for_members", listen)
+    start(path, "--initial-cluster", machines)
+    words = [
+        word for name in ("dir", "port", "shared-port", "initial-cluster") for word in (f"--{name}", started[0][name])
+    ]
+    own = Settings.from_command_line(words)
+    if may_found_again(own, members := members_to_found(own)):
+        passed_over.append(sorted(members))
+    assert passed_over == [founders]
