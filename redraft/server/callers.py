@@ -112,6 +112,6 @@ def _look_at(caller: _Caller, founders: Collection[int]) -> bytes:
         raise UserError(
             f"redraft: the directory has no data, and a node at {caller.peer[0]} takes this address for a member of"
             " its cluster, so no second cluster is founded here. Take the old member out with redraft remove, and have"
-            " this node join with --join HOST:PORT"
+            " this node join with --join HOST:PORT. If you do want a new cluster, stop the nodes of the old one first"
         )
     return first

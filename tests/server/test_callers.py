@@ -42,7 +42,7 @@ def test_other_founders_wait_and_who_has_joined_since_is_heard(listener: Listene
         ((founder, _),) = heard.early
         assert stack.enter_context(founder).recv(1000) == greeting(2)
         call(listener, stack).sendall(greeting(3))
-        with pytest.raises(UserError, match="no second cluster is founded here"):
+        with pytest.raises(UserError, match=r"no second cluster is founded here.*stop the nodes of the old one"):
             callers.listen_for_members([listener], 16, founders=[1, 2])
 
 
