@@ -19,7 +19,7 @@ from redraft.ids import FIRST_SHARD_GROUP, NodeId, Term, group_name
 from redraft.node.frames import FrameError
 from redraft.node.peers import Frame, ReadIndex, refusal
 from redraft.raft.errors import DivergedError
-from redraft.raft.messages import AnyMessage, Heartbeat, HeartbeatReply, InstallSnapshot
+from redraft.raft.messages import AnyMessage, Heartbeat, HeartbeatReply, InstallSnapshot, tells_of_waking
 
 if TYPE_CHECKING:
     from redraft.clock import Clock
@@ -311,7 +311,8 @@ class Incoming:
         node = self._node
         if (side := self._find(group)) is not None:
             raft = side.shard.raft
-            if isinstance(message, Heartbeat | HeartbeatReply) and (not side.rests or raft.has_heard(message)):
+            is_beat = isinstance(message, Heartbeat | HeartbeatReply) and (not side.rests or raft.has_heard(message))
+            if is_beat and not (raft.rests and tells_of_waking(message)):  # the group rests a tick before its side does
                 side.visit()
             else:
                 side.stir()

@@ -198,3 +198,8 @@ class TimeoutNow(Message, frozen=True, array_like=True, tag="now"):
 
 
 AnyMessage = Vote | VoteReply | Append | AppendReply | Heartbeat | HeartbeatReply | InstallSnapshot | TimeoutNow
+
+
+def tells_of_waking(message: AnyMessage) -> bool:
+    """Whether a follower says by a message that it rests no more: that answers no round."""
+    return isinstance(message, HeartbeatReply) and not message.round

@@ -304,3 +304,19 @@ def test_a_flush_that_waits_for_another_begins_though_the_shard_rests_by_then(fl
         world.run_jobs()
         fleet.settle()
     assert side.flusher.flushes == 2
+
+
+def test_a_follower_that_wakes_just_as_its_leader_begins_to_rest_has_the_leader_wake(fleet: Fleet) -> None:
+    """The leader has announced the rest, and ticks skip its side only from the next one on. (Seed 454125.)"""
+    leader, followers = fleet[2].node.sides[1], [fleet[node].node.sides[1] for node in (1, 3)]
+    leader.stir()
+    while leader.rests or not leader.shard.raft.rests:
+        fleet.pass_time(RAFT_TICK_MS)
+    term = leader.shard.raft.term
+    for node, side in zip((1, 3), followers, strict=True):
+        side.stir()
+        fleet[node].node.raft_tick()
+        fleet[node].node.resting.patience_ticks = 1000
+    fleet.settle()
+    fleet.pass_time(2000)
+    assert [side.shard.raft.term for side in (leader, *followers)] == [term] * 3
