@@ -153,7 +153,10 @@ class Memory:
         forgetful, until it has heard them. (Where the group is new to all, that takes a moment.)"""
         if not raft.is_alone and not raft.conf.is_unknown:
             lives = self._lives
-            lives.forgotten[group] = Remembered(number=lives.number) if self._may_have_had(group) else NEW
+            lives.forgotten[group] = NEW
+            if self._may_have_had(group):  # only with a whole disk is an entry of the config group lost
+                lives.forgotten[group] = Remembered(number=lives.number)
+                lives.put_back.add(int(group))
             self._forgetful_ticks = 0
             raft.forget()
             self._keep_lives()

@@ -284,8 +284,11 @@ class Placing:
                 self._node.changes.ask(Drop(leaving), self._log_refusal)
 
     def _rise(self) -> None:
-        """The config group's leader raises the feature level to the highest that all nodes support."""
+        """The config group's leader raises the feature level to the highest that all nodes support. It waits while a
+        node that has left is still sent the group's log: that one would stop at a level that it does not know."""
         table = self._node.config.table
+        if any(map(self._node.members.is_gone, self._node.config.raft.conf.members())):
+            return
         if table.common_level() > table.level and not self._node.changes.pending():
             self._node.changes.ask(Rise(table.common_level()), self._log_refusal)
 

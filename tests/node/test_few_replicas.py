@@ -222,20 +222,23 @@ def test_who_has_forgotten_hears_from_who_left_that_there_is_another_to_be_heard
     assert say(fleet, fleet[4].connect(), f"GET {key}") == [b"v"]
 
 
-def test_who_has_lost_a_new_shard_with_its_disk_waits_for_all_who_may_know_what_it_had() -> None:
+@pytest.mark.parametrize("is_new_to_second", [False, True])
+def test_who_has_lost_a_new_shard_with_its_disk_waits_for_all_who_may_know_what_it_had(is_new_to_second: bool) -> None:
     """The third node had acknowledged what the first has written. The second lacks that, and has never heard of it:
-    those who do not hold the shard have."""
+    those who do not hold the shard have. If the shard is new to the second, both count as forgetful (seed 454552)."""
     fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[4].node.config.raft.campaign()
     fleet[1].node.sides[0].shard.raft.campaign()
     run(fleet, 3000)
     put_back = fleet[3].copy()
     fleet.cut_between(2, 3)
+    if is_new_to_second:
+        fleet.cut(2)
     assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
-    run(fleet, 5000)
-    new = fleet[1].node.sides[2]
-    assert (new.serves, new.shard.raft.conf.voters) == (True, (1, 2, 3))
+    run(fleet, 8000)
     fleet.cut(2)
+    new = fleet[1].node.sides[2]
+    assert new.shard.raft.conf.voters == (1, 2, 3)
     key = next(key for key in KEYS if fleet[1].node.slot_map.places[key_slot(key.encode())] == 2)
     assert say(fleet, fleet[1].connect(), f"SET {key} v") == [b"OK"]
     fleet.kill(1)

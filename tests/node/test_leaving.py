@@ -9,6 +9,7 @@ import pytest
 from redraft.ids import NodeId
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.greeting import greet
+from support.newer import NEWER
 from support.shards import WorldOfFew, WorldOfFour, know_each_other
 from support.world import Client, World
 
@@ -103,3 +104,23 @@ def test_nor_do_frequent_heartbeats() -> None:
         fleet[1].node.raft_tick()
         fleet.settle()
     assert not link.closed
+
+
+def test_the_level_does_not_rise_beyond_what_a_node_knows_that_has_left_and_is_still_told() -> None:
+    """It would stop at once, with an error, and not answer its clients. (Seed 454409.)"""
+    fleet = Fleet()
+    for node in (1, 2):
+        fleet.kill(node)
+        fleet[node].level = NEWER
+        fleet.start(node)
+    fleet.elect()
+    fleet.pass_time(2000)
+    fleet[3].node.members.incarnation = "third"
+    link = greet(fleet[3], fleet[1])
+    assert say(fleet, fleet[3].connect(), "REDRAFT LEAVE") == []
+    wait_removed(fleet)
+    fleet.pass_time(1000)
+    assert fleet[3].node.members.was_removed()
+    link.hang_up()
+    fleet.pass_time(2000)
+    assert fleet[1].node.config.table.level == NEWER
