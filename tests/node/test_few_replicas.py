@@ -254,6 +254,31 @@ def test_who_has_lost_a_new_shard_with_its_disk_waits_for_all_who_may_know_what_
     assert say(fleet, fleet[4].connect(), f"GET {key}") == [b"v"]
 
 
+def test_who_syncs_every_write_and_has_forgotten_some_waits_though_the_config_table_shows_nothing() -> None:
+    """No power cut has done that, so the absent voter may have days that are missing here."""
+    fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet[4].node.config.raft.campaign()
+    fleet[1].node.sides[0].shard.raft.campaign()
+    run(fleet, 3000)
+    fleet.cut(2)
+    assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
+    run(fleet, 8000)
+    put_back = fleet[3].copy()
+    key = next(key for key in KEYS if fleet[1].node.slot_map.places[key_slot(key.encode())] == 2)
+    assert say(fleet, fleet[1].connect(), f"SET {key} v") == [b"OK"]
+    run(fleet, 500)
+    fleet.kill(1)
+    fleet.kill(3)
+    put_back()
+    fleet.heal()
+    fleet.start(3)
+    run(fleet, 20_000)
+    assert not any(fleet[node].node.sides[2].serves for node in (2, 3))
+    fleet.start(1)
+    run(fleet, 10_000)
+    assert say(fleet, fleet[4].connect(), f"GET {key}") == [b"v"]
+
+
 def test_who_had_forgotten_something_when_it_let_go_waits_for_the_others_when_it_is_back() -> None:
     """What it had acknowledged may count where an old snapshot lets it in again; meanwhile it keeps nobody awake."""
     fleet = Fleet(4, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS)

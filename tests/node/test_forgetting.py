@@ -265,7 +265,7 @@ def test_a_leader_that_is_put_back_does_not_lead_by_its_old_log() -> None:
 
 def test_where_most_have_forgotten_the_best_log_goes_on_and_it_is_said(caplog: pytest.LogCaptureFixture) -> None:
     """As after a power cut of all nodes with appendfsync everysec; one of them does not come back."""
-    fleet = Fleet(3)
+    fleet = Fleet(3, appendfsync="everysec")
     fleet.elect(1)
     write(fleet, "a", 10)
     fleet.pass_time(100)
