@@ -97,11 +97,6 @@ class _Share(NamedTuple):
 class _Pool:
     """Calls of some clients that are divided together."""
 
-    __slots__ = (
-        "clients", "command", "commands", "is_shared", "map_version", "may_fail", "places", "reads", "replies",
-        "senders", "shares", "size",
-    )  # fmt: skip
-
     def __init__(self, command: Command | None, map_version: int, *, is_shared: bool) -> None:
         self.command = command
         """What all of its calls name; None where they differ."""
