@@ -22,7 +22,7 @@ everybody again, and the copy is known by a start that it lacks.
 Where most voters have forgotten something, those who are there go on in the end. A power cut has taken no more than the
 last second from them, which is what `everysec` allows, so they wait but a moment. But where a whole disk was put back,
 the others may have days that are missing here, and be on their way: they are waited for until they count as gone
-(`node-gone-after`). A node with `appendfsync always` takes any loss for that, since no power cut can have caused it.
+(`node-gone-after`). With `appendfsync always` any loss counts as such a disk, since no power cut can have caused it.
 
 What cannot be recognised: a node whose whole disk went back (a snapshot of a volume or of a virtual machine), when
 nobody is there who knows that it had more. Of three nodes, one was cut off, the second acknowledged what the third

@@ -55,7 +55,7 @@ MOST_CALLS = 2000
 MOST_BYTES = 1 << 20
 """The writes of several clients are not pooled beyond this size, since a share becomes one request and one entry."""
 MOST_FREE = 2
-"""How many parts are kept for each shard. To make one and to end it costs as much as to execute a share."""
+"""How many parts are kept for each shard, so that a busy node need not make and end one for every share."""
 APART_MS = 1000
 """How long reads are not shared after the replies to a share were too large for one answer of another node."""
 _TOO_LARGE = b"-" + TOO_LARGE.encode()
@@ -280,7 +280,7 @@ class Pools:
         desk.outgoing.pop(part, None)
         desk.woken.pop(part, None)
         part.out.clear()
-        part.whole = part  # its client may go
+        part.whole = part  # a free part must not keep its last client in memory
         free.append(part)
 
     def _answer(self, pool: _Pool) -> None:

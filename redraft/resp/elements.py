@@ -12,7 +12,7 @@ _STRINGS = frozenset(b"$=!")
 _AGGREGATES = {ord("*"): 1, ord("~"): 1, ord(">"): 1, ord("%"): 2}
 """For each kind of aggregate, how many elements follow for each one that its header counts."""
 SHORT_BYTES = 200
-"""Replies that are longer on average are found faster by their sizes than by a search."""
+"""Replies that are longer on average are found by their sizes, since a search would look at each of their bytes."""
 _PLAIN_STRING = re.compile(rb"\$-1\r\n|_\r\n|\$[0-9]+\r\n(?![-+:#,(_$=!*~>%])[^\r]*\r\n")
 """A null, or a string that holds no line end and does not begin as a reply does. So no match reaches into the next
 reply, and if the matches cover some replies and are as many, they are those replies."""

@@ -62,7 +62,7 @@ class LoggedRun(NamedTuple):
 
 
 def pack_all(commands: list[list[bytes]]) -> bytes:
-    """Commands as RESP arrays in a row. Many of one length are formatted in one go, in 0.6 of the time.
+    """Commands as RESP arrays in a row. Many of one length are formatted in one go: 400 in 0.6 of the time.
 
     >>> pack_all([[b"GET", b"%b"]] * MANY) == pack((b"GET", b"%b")) * MANY
     True
