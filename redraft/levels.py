@@ -15,6 +15,7 @@ Level 10 has slots that move from shard to shard (`cluster.slot_moves`). Level 1
 shard owns which slots (`node.settling`), and shards that rest (`node.resting`). Level 12 has RESTORE-ASKING, and large
 values that move in portions (`node.move_parts`). A node that knows level 13 is told the members' incarnations when it
 joins (`node.membership`). Level 14 has checksums in the entries of each node's log (`storage.log_records`).
+Level 15 has moves that bring keys in bulk, and do not send them to nodes that have them (`node.abridging`).
 """
 
 FIRST = 1
@@ -34,5 +35,6 @@ ASKING = 12
 PORTIONS = 12
 INCARNATIONS = 13
 LOG_CHECKSUMS = 14
-NEWEST = 14
+BULKS = 15
+NEWEST = 15
 """What this version knows."""

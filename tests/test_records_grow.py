@@ -12,10 +12,12 @@ from redraft.cluster.config_group import Proposal
 from redraft.cluster.records import NodeRecord, ShardRecord
 from redraft.cluster.table import Table
 from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId, Term
-from redraft.keyspace import keyspace, waiters
+from redraft.keyspace import bulk, keyspace, waiters
+from redraft.keyspace.bulk import Bulk, Portion, Span
 from redraft.keyspace.keyspace import KeyspaceMeta
 from redraft.keyspace.waiters import Waiter
-from redraft.node import clock_words, peer_greeting, peers, slow_words, standing
+from redraft.node import abridging, clock_words, peer_greeting, peers, slow_words, standing
+from redraft.node.abridging import Origin
 from redraft.node.clock_words import ClockWord, StateWord
 from redraft.node.peer_greeting import Introduction
 from redraft.node.peers import Answer, Frame, Interrupt, KeyUses, Published, ReadIndex, Request
@@ -50,7 +52,7 @@ from redraft.values.thresholds import Thresholds
 
 MODULES = (
     messages, membership, peer_greeting, peers, changes, records, table, config_group, keyspace, waiters, thresholds,
-    shard, image_records, snapshots, snapshot_files, standing, clock_words, slow_words,
+    shard, image_records, snapshots, snapshot_files, standing, clock_words, slow_words, bulk, abridging,
 )  # fmt: skip
 NOT_SENT = {messages.Message, config_group.Decided}
 """One is only the base of others, one never leaves its process."""
@@ -60,6 +62,7 @@ ENTRY = Entry(AT, TERM)
 NODE = NodeRecord("a:1", "i")
 SHARD = ShardRecord(((0, 9),), (ONE,))
 CHANGE = MemberChange(ChangeKind.ADD_VOTER, ONE)
+SPAN = Span(b"0", 0, 1, 1, 1, 1)
 META = KeyspaceMeta([1], 2, 16)
 
 RECORDS: list[msgspec.Struct] = [
@@ -79,7 +82,8 @@ RECORDS: list[msgspec.Struct] = [
     FlushPoint(AppliedPoint(AT, TERM), META), ImageMeta(1, 4, b"state"), Contents(SnapshotMeta(AT, TERM), []),
     File("name", 1, 2), Position(TERM, AT), Start("t", {1: Position(TERM, AT)}), Remembered("t", 1, Position(TERM, AT)),
     GroupStanding(1, TERM, Position(TERM, AT), Position(TERM, AT), (ONE,)), Standing((Start("t"),), "t", ()),
-    Had(Position(TERM, AT), (ONE,)),
+    Had(Position(TERM, AT), (ONE,)), Bulk(b"0", [b"k"], [b"v"], [], []), SPAN, Portion(b"0", b"k", 0, 1),
+    Origin(FIRST_SHARD_GROUP, FIRST_SHARD_GROUP, SPAN, b"digest"),
 ]  # fmt: skip
 
 

@@ -32,9 +32,9 @@ from redraft.shard import entry as entries
 from redraft.slots import bits_of, key_slot
 from redraft.storage.log_reader import Hole
 
-STEPS = {b"SEAL", b"UNSEAL", b"GIVE", b"RECEIVE", b"BRING", b"OWN", b"DECLINE", b"CLEAR", b"SETTLE"}
+STEPS = {b"SEAL", b"UNSEAL", b"GIVE", b"RECEIVE", b"BULK", b"BRING", b"OWN", b"DECLINE", b"CLEAR", b"SETTLE"}
 """The internal commands that change what a shard owns (`commands.slot_moves`)."""
-WORDS_BEFORE_KEYS = {b"BRING": 6, b"OWN": 7}
+WORDS_BEFORE_KEYS = {b"BULK": 7, b"BRING": 6, b"OWN": 7}
 """The steps that bring keys, and how many words they have before these."""
 
 

@@ -1,13 +1,13 @@
 """The internal commands by which slots move from one shard to another (`keyspace.ownership`): nodes put them into the
 logs of both.
 
-At the source: SEAL, then GIVE, or UNSEAL. At the destination: RECEIVE begins an attempt, BRING has some of the keys,
-OWN the last ones, and makes the shard the owner; or DECLINE. CLEAR deletes at either what is left of a move that is
-over. SETTLE is logged only after a recovery.
+At the source: SEAL, then GIVE, or UNSEAL. At the destination: RECEIVE begins an attempt, BULK has the keys of some
+places, BRING some that have changed since, OWN the last ones, and makes the shard the owner; or DECLINE. CLEAR deletes
+at either what is left of a move that is over. SETTLE is logged only after a recovery.
 
 A key is brought as its record, as the image has it (`values.codec`); an empty one says that the key is gone. A large
 value comes in portions: behind the first one the number of the database has a `+`, and what comes is added. Each shard
-has a clock of its own. RECEIVE and BRING answer the destination's time, so that the source can say by how much
+has a clock of its own. RECEIVE, BULK and BRING answer the destination's time, so that the source can say by how much
 deadlines are to be shifted.
 """
 
@@ -21,9 +21,10 @@ from redraft.commands.context import Context
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.keyspace import library
+from redraft.keyspace.bulk import MORE_OF_IT, RECEIPTS
 from redraft.keyspace.database import Database
 from redraft.keyspace.ownership import ALL_SLOTS, STALE, Ownership
-from redraft.levels import MOVES, SETTLING
+from redraft.levels import BULKS, MOVES, SETTLING
 from redraft.resp.reply import OK, Status
 from redraft.slots import SlotRanges, in_ranges, key_slot
 from redraft.values import codec
@@ -33,12 +34,10 @@ CLEARED_KEYS = 250
 """About so many keys are deleted by one entry, two milliseconds' work."""
 LAST_MS = 2**63 - 1
 """The latest deadline that a record can hold."""
-MORE_OF_IT = b"+"
-"""Stands behind the number of a database where the next portion of a key's value is brought."""
-RECEIPTS = b"-"
-"""Stands for the number of a database where receipts are brought."""
 MORE = Status(b"MORE")
 """The reply where keys are left to delete: the command must be logged again."""
+MISSED = Status(b"MISSED")
+"""The reply to a bulk that has come without its keys."""
 OWNED = Status(b"OWNED")
 DECLINED = Status(b"DECLINED")
 
@@ -114,7 +113,7 @@ def receive(context: Context, argv: list[bytes]) -> Reply:
     if earlier is not None and earlier.is_owned:
         return OWNED
     received = ownership.receive(move, attempt, slots)
-    if context.keyspace.delete_slots(in_ranges(slots), CLEARED_KEYS) >= CLEARED_KEYS:  # of an earlier attempt
+    if context.keyspace.delete_slots(slots, CLEARED_KEYS) >= CLEARED_KEYS:  # of an earlier attempt
         context.keyspace.ownership = ownership.decline(move, attempt - 1, slots)
         return MORE
     context.keyspace.ownership = received
@@ -134,6 +133,21 @@ def bring(context: Context, argv: list[bytes]) -> Reply:
 
 
 @_word(
+    "REDRAFT BULK", 8, flags="write admin denyoom", traits="alone", level=BULKS,
+    summary="As BRING, with the keys in one argument: <move> <attempt> <number> <ms> <origin> <keys>",
+)  # fmt: skip
+def bring_bulk(context: Context, argv: list[bytes]) -> Reply:
+    bring(context, argv[:6])
+    if not any(argv[7:]):
+        return MISSED
+    brought = context.keyspace.at_hand.take(argv[6], argv[7])
+    if brought.strings:
+        _take_strings(context, brought.database, brought.string_keys, brought.strings)
+    _take_records(context, [brought.database] * len(brought.keys), brought.keys, brought.records, int(argv[5]))
+    return context.now_ms
+
+
+@_word(
     "REDRAFT OWN", -7, traits="urgent",
     summary="As BRING, with the last of the keys, behind the other shard's scripts and functions: then the slots are"
     " this shard's",
@@ -149,10 +163,21 @@ def _take(context: Context, brought: list[bytes], later_ms: int) -> None:
     """Set the keys that were brought; those that have a time to live keep what is left of it."""
     numbers, keys, records = brought[::3], brought[1::3], brought[2::3]
     if len({*numbers}) == 1 and numbers[0].isdigit() and (strings := codec.maybe_strings(records)) is not None:
-        database = _database(context, numbers[0])
-        database.replace_all(keys, strings)
+        _take_strings(context, numbers[0], keys, strings)
+    else:
+        _take_records(context, numbers, keys, records, later_ms)
+
+
+def _take_strings(context: Context, number: bytes, keys: list[bytes], strings: list[bytes]) -> None:
+    database = _database(context, number)
+    database.replace_all(keys, strings)
+    if number != RECEIPTS:
         _note_new(context, database, keys)
-        return
+
+
+def _take_records(
+    context: Context, numbers: list[bytes], keys: list[bytes], records: list[bytes], later_ms: int
+) -> None:
     for number, key, record in zip(numbers, keys, records, strict=True):
         if number.endswith(MORE_OF_IT):
             _add(context.keyspace.database(parse.positive(number[:-1])), key, record, context.now_ms)
@@ -207,6 +232,7 @@ def decline(context: Context, argv: list[bytes]) -> Reply:
 @_word("REDRAFT CLEAR", 3, summary="Delete what a move that is over has left behind: <move>")
 def clear(context: Context, argv: list[bytes]) -> Reply:
     move, ownership = parse.positive(argv[2]), context.keyspace.ownership
+    context.keyspace.at_hand.clear()
     if ownership is None:
         return OK
     context.keyspace.ownership = ownership = ownership.end(move)

@@ -23,6 +23,7 @@ WALKS_KEYS = "walks_keys"
 WALKS_VALUES = "walks_values"
 PUBLISHES = "publishes"
 URGENT = "urgent"
+ALONE = "alone"
 NAMES_WAITER = "names_waiter"
 BY_NODE = "by_node"
 WHILE_SUBSCRIBED = "while_subscribed"
@@ -72,6 +73,7 @@ TRAITS = {
     " long the next one takes.",
     PUBLISHES: "It sends a message to the channel that its first argument names.",
     URGENT: "A word of the log that clients wait for: it is proposed at once, without waiting for other writes.",
+    ALONE: "A word of the log that has an entry of its own, so that nodes can find it there (see `node.abridging`).",
     BY_NODE: "The node executes it though it writes: what it writes, the node asks for itself, as a client.",
     WHILE_SUBSCRIBED: "A client that listens to channels by RESP2 may call it: it can tell the replies from messages.",
     TRIED: "What it does is not known before it was executed: the leader does so on trial, and what it wrote is logged"

@@ -26,6 +26,7 @@ takes and what the next flush writes, all at once.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
@@ -151,6 +152,11 @@ class Database:
         """The key's value whatever its deadline, or None. Not to be changed in place."""
         return self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)
 
+    def peek_all(self, keys: list[bytes]) -> list[AnyValue]:
+        """The values of keys that are there, whatever their deadlines. Not to be changed in place."""
+        segments = self.segments
+        return [segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key] for key in keys]
+
     def exists(self, key: bytes, now_ms: int) -> bool:
         """Whether the key exists at `now_ms`."""
         if key not in self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]:
@@ -180,6 +186,11 @@ class Database:
         """The keys of slots from one to another, due ones included: about `count`, by place. O(their number)."""
         self.order.close_run()
         return self.places.keys_in_slots(first, last, count)
+
+    def keys_between(self, first: int, end: int) -> Iterator[tuple[list[int], list[bytes]]]:
+        """The places and keys from one place up to another (see `KeyPlaces.keys_between`), due ones included."""
+        self.order.close_run()
+        return self.places.keys_between(first, end)
 
     def count_by_slot(self, first: int, last: int) -> dict[int, int]:
         """How many keys there are in slots from one to another that have any, due ones included. O(their number)."""
@@ -319,9 +330,29 @@ class Database:
                 self.due.remove((deadline_ms, key))
         return value
 
+    def delete_first(self, first: int, end: int, limit: int) -> int:
+        """Delete the first `limit` keys from one place up to another, by place and name; how many there were."""
+        found: list[tuple[int, bytes]] = []
+        for places, keys in self.keys_between(first, end):
+            count = bisect_right(places, places[min(len(places), limit - len(found)) - 1])
+            found += zip(places[:count], keys[:count], strict=True)
+            if len(found) >= limit:
+                break
+        keys = [key for _, key in sorted(found)[:limit]]
+        if self.flushing is not None or self.on_change is not None:
+            others = keys
+        else:
+            others = self.take_strings(keys)
+            self.dirty.update(keys)
+            self.changes += len(keys) - len(others)
+            self.places.discard(self.size, len(keys) - len(others))
+        for key in others:
+            self.delete(key)
+        return len(keys)
+
     def take_strings(self, keys: Iterable[bytes]) -> list[bytes]:
         """As `take` for each key that has a string and no deadline, in a third of the time; return the other keys.
-        Neither observers nor the next flush hear of it: it undoes a trial that has added the keys."""
+        Neither observers nor the next flush hear of it, as when a trial is undone that has added the keys."""
         segments, deadlines, discard = self.segments, self.deadlines, self.order.discard
         others: list[bytes] = []
         taken = size = 0

@@ -161,10 +161,10 @@ class KeyPlaces:
         self.settle(keys)
         return bool(self._unplaced_runs)
 
-    def discard(self, left: int) -> None:
-        """Take note that a key was deleted, and how many are left."""
-        self._deleted += 1
-        if not self._deleted % DELETIONS_A_SWEEP and self._entries - left > left // 2 + SWEPT_KEYS:
+    def discard(self, left: int, count: int = 1) -> None:
+        """Take note that so many keys were deleted, and how many are left."""
+        self._deleted += count
+        if self._deleted % DELETIONS_A_SWEEP < count and self._entries - left > left // 2 + SWEPT_KEYS:
             self._sweep()
 
     def _place(self, keys: list[bytes]) -> None:
@@ -264,6 +264,20 @@ class KeyPlaces:
             if list_end >= end or len(found) >= count:
                 break
         return found
+
+    def keys_between(self, first: int, end: int) -> Iterator[tuple[list[int], list[bytes]]]:
+        """The keys with places from `first` up to but not including `end`, in order, a list at a time: their places,
+        and themselves. Nothing may change meanwhile."""
+        self.settle(self._entries)
+        for list_end, keys in self._lists_from(first):
+            if keys is self._ordered and len(self._held(keys)) < len(keys):
+                self._ordered = None  # so that what was deleted since is dropped
+            places = self._in_order(keys) if keys else []
+            start, stop = bisect_left(places, first), bisect_left(places, end)
+            if start < stop:
+                yield places[start:stop], keys[start:stop]
+            if list_end >= end:
+                return
 
     def count_by_slot(self, first: int, last: int) -> Iterator[dict[int, int]]:
         """How many keys there are in the slots from one to another that have any; nothing is put in order for it. It is

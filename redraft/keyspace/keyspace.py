@@ -27,16 +27,17 @@ import msgspec
 
 from redraft.errors import DamagedDataError
 from redraft.keyspace import library, receipts
+from redraft.keyspace.bulk import RECEIPTS, AtHand
 from redraft.keyspace.database import Database
 from redraft.keyspace.flush import DatabaseFlush, Flush, RecordWriter
 from redraft.keyspace.graveyard import Graveyard
 from redraft.keyspace.image_keys import in_image, prefix_of
-from redraft.keyspace.key_places import place_of
+from redraft.keyspace.key_places import CRC_BITS
 from redraft.keyspace.library import Library
 from redraft.keyspace.ownership import Ownership
 from redraft.keyspace.sizes import COUNTED_AT_ONCE
 from redraft.keyspace.waiters import Waiter, Waiters
-from redraft.slots import ranges_of
+from redraft.slots import SlotRanges
 from redraft.values import codec, thresholds
 from redraft.values.thresholds import Thresholds
 from redraft.values.value import AnyValue
@@ -99,8 +100,8 @@ class Keyspace:
     """
 
     __slots__ = (
-        "_abandoned", "_next_generation", "_on_change", "databases", "generations", "graveyard", "has_slots", "library",
-        "limit", "observers", "ownership", "receipts", "thresholds", "trial", "waiters",
+        "_abandoned", "_next_generation", "_on_change", "at_hand", "databases", "generations", "graveyard", "has_slots",
+        "library", "limit", "observers", "ownership", "receipts", "thresholds", "trial", "waiters",
     )  # fmt: skip
 
     def __init__(self, database_count: int = FIRST_LIMIT) -> None:
@@ -125,6 +126,8 @@ class Keyspace:
         """Whether the image's keys have their slots before them."""
         self.ownership: Ownership | None = None
         """Which slots are here; None where the shard has taken part in no move, and has those that it began with."""
+        self.at_hand = AtHand()
+        """Keys that the log is about to bring, and that this node has in another shard. This is not replicated."""
         self.waiters = Waiters()
         self.observers: list[Observer] = []
         """Who is called before each change (see `observe`)."""
@@ -184,6 +187,10 @@ class Keyspace:
     def parts(self) -> list[Database]:
         """All that the image holds: the databases that are made, and the receipts."""
         return [*self.databases.values(), self.receipts]
+
+    def by_word(self) -> dict[bytes, Database]:
+        """The same, by what a move calls them."""
+        return {b"%d" % number: database for number, database in self.databases.items()} | {RECEIPTS: self.receipts}
 
     def database(self, number: int) -> Database:
         """The database of that number, which is made now if this is its first use. Raises IndexError where the log
@@ -352,16 +359,13 @@ class Keyspace:
         """Slots whose keys are here, and are not this shard's."""
         return frozenset() if self.ownership is None else self.ownership.hidden
 
-    def delete_slots(self, slots: Iterable[int], limit: int) -> int:
-        """Delete about `limit` keys of some slots, the same on every replica; how many."""
+    def delete_slots(self, slots: SlotRanges, limit: int) -> int:
+        """Delete the first `limit` keys of some slots, the same on every replica; how many there were."""
         deleted = 0
-        for first, last in ranges_of(slots):
+        for first, last in slots:
             for database in self.parts():
-                if not database.size:
-                    continue
-                keys = database.keys_in_slots(first, last, limit - deleted)
-                for key in sorted(keys, key=lambda key: (place_of(key), key))[: limit - deleted]:
-                    deleted += database.delete(key)
+                if database.size:
+                    deleted += database.delete_first(first << CRC_BITS, last + 1 << CRC_BITS, limit - deleted)
                 if deleted >= limit:
                     return deleted
         return deleted

@@ -17,7 +17,8 @@ A shard that has never taken part in a move has no record of all this, and owns 
 
 from __future__ import annotations
 
-from functools import cached_property
+from functools import cached_property, reduce
+from operator import or_
 from typing import Any
 
 import msgspec
@@ -65,9 +66,12 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
     @cached_property
     def hidden(self) -> frozenset[int]:
         """Slots that have or may have keys here, and are not the shard's."""
+        return in_ranges(ranges_in(self._hidden_bits()))
+
+    def _hidden_bits(self) -> int:
         moving = [each.slots for each in self.leaving.values()]
         moving += [each.slots for each in self.coming.values() if not each.is_owned]
-        return frozenset().union(*map(in_ranges, moving)) - in_ranges(self.slots)
+        return reduce(or_, map(bits_of, moving), 0) & ~bits_of(self.slots)
 
     @cached_property
     def elsewhere(self) -> frozenset[int]:
@@ -167,9 +171,9 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         leaving = self.leaving.get(move)
         return self if leaving is None or leaving.is_given else self.unseal(move)
 
-    def left_by(self, move: int) -> frozenset[int]:
+    def left_by(self, move: int) -> SlotRanges:
         """The slots whose keys are here because of a move that is over, and of no other."""
-        return self.hidden - self.forget(move).hidden
+        return ranges_in(self._hidden_bits() & ~self.forget(move)._hidden_bits())
 
     def forget(self, move: int) -> Ownership:
         """The move is over, and nothing of what it leaves behind is here."""

@@ -22,6 +22,7 @@ from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, Index, NodeId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.ownership import Ownership
 from redraft.levels import NEWEST
+from redraft.node.abridging import Abridging
 from redraft.node.admission import Admission
 from redraft.node.away import Away
 from redraft.node.balance import Balance
@@ -133,6 +134,7 @@ def new_node(settings: Settings, clock: Clock, random: Random, table: CommandTab
     node.busy = Busy(node)
     node.seen_scripts = SeenScripts(node)
     node.incoming = Incoming(node)
+    node.abridging = Abridging(node)
     node.door = Door(node)
     node.memory = Memory(node)
     node.log_repair = LogRepair(node)

@@ -32,7 +32,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from redraft.commands import errors
 from redraft.commands.blocking_pops import asked_again
 from redraft.commands.command import Command
-from redraft.commands.traits import MAY_WAIT, URGENT
+from redraft.commands.traits import ALONE, MAY_WAIT, URGENT
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Term
 from redraft.node.blocking import FOLLOW_MS, TOKEN_BITS, BlockedCall
@@ -581,13 +581,17 @@ def add_internal(node: Writes, session: Session, commands: list[list[bytes]], pa
     """Put internal commands into the open batch; `session` gets their replies. Those that bring keys are refused
     where memory is all but full. `packed` is all of them in RESP, where that is known already."""
     for argv in commands:
-        command, batch = node.table.lookup_logged(argv), node.shard.batch
+        command, shard = node.table.lookup_logged(argv), node.shard
         if command.denies_oom and not node.room.has_reserve():
             session.reply(CommandError(node.room.refusal))
-        else:
-            data = packed if packed is not None and len(commands) == 1 else pack_large(argv)
-            node.shard.add_writes(session.segment_for(batch), command, [argv], 0, data)
-            batch.is_urgent |= URGENT in command.traits
+            continue
+        if ALONE in command.traits:
+            shard.end_batch()
+        data = packed if packed is not None and len(commands) == 1 else pack_large(argv)
+        batch = shard.add_writes(session.segment_for(shard.batch), command, [argv], 0, data)
+        batch.is_urgent |= URGENT in command.traits
+        if ALONE in command.traits:
+            shard.end_batch()
 
 
 def may_wait(command: Command, argv: list[bytes]) -> bool:

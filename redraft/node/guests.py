@@ -12,12 +12,13 @@ Invariants: a guest has at most one request; nothing is executed that could not 
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol
 
 from redraft.commands import errors
 from redraft.commands.command import Command
 from redraft.commands.traits import WATCHES
-from redraft.errors import CommandError
+from redraft.errors import CommandError, DamagedDataError
 from redraft.ids import NO_NODE, GroupId, NodeId
 from redraft.node.blocking import end_early
 from redraft.node.forwarding import add_internal
@@ -28,6 +29,7 @@ from redraft.node.session import ReplyMode, Session
 from redraft.node.split import AGAIN
 from redraft.resp.encoder import encode
 from redraft.resp.parser import Limits, RequestParser
+from redraft.shard.entry import unpack
 from redraft.slots import key_slot
 
 if TYPE_CHECKING:
@@ -86,6 +88,18 @@ def _too_large(request: Request) -> bytes:
     return encode(CommandError(TOO_LARGE), request.protocol) * count
 
 
+def _commands_of(request: Request, parser: RequestParser) -> tuple[list[list[bytes]], bytes | None]:
+    """The commands of a request, and their bytes if those may stand in the log as they are. Raises FrameError."""
+    if request.is_internal:  # a node has packed it; the checks of clients' bytes would look at each of a move's
+        with suppress(DamagedDataError):
+            return unpack(request.commands, 1), request.commands
+    commands = parser.feed(request.commands)
+    packed, parser.packed = parser.packed, None
+    if parser.error is not None or not parser.idle() or not commands:
+        raise FrameError("a request that does not hold commands")
+    return commands, packed
+
+
 def _is_paused(guest: Session) -> bool:
     return guest.blocked is not None and guest.blocked.kind == "pause"
 
@@ -125,10 +139,7 @@ class Guests:
             # Its node gave up on what it asked before (a broken network had held that back): so its answer is nobody's.
             self._close(sender, request.session)
         guest = self._guest(sender, request.session)
-        commands = guest.parser.feed(request.commands)
-        packed, guest.parser.packed = guest.parser.packed, None
-        if guest.parser.error is not None or not guest.parser.idle() or not commands:
-            raise FrameError("a request that does not hold commands")
+        commands, packed = _commands_of(request, guest.parser)
         guest.arrival = next(node.desk.moments)
         guest.map_version = node.slot_map.version
         guest.database = request.database

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from redraft.clock import Clock
     from redraft.cluster.config_group import ConfigGroup
     from redraft.ids import Index
+    from redraft.node.abridging import Abridging
     from redraft.node.channels import Channels
     from redraft.node.clocks import Clocks
     from redraft.node.config_changes import ConfigChanges
@@ -84,6 +85,7 @@ class Side(Protocol):
 class Host(Protocol):
     """What this module needs from the node."""
 
+    abridging: Abridging
     clock: Clock
     changes: ConfigChanges
     channels: Channels
@@ -218,6 +220,8 @@ class Incoming:
     def receive_frame(self, sender: NodeId, frame: Frame) -> None:
         """A frame has come over a link on which `sender` has proved who it is. Raises FrameError, DivergedError."""
         node, is_late = self._node, False
+        if frame.is_abridged:
+            frame = node.abridging.restore(frame)
         if frame.clocks is not None:
             link = self._links.get(sender)
             is_late = link is not None and bool(link.run_id) and not link.is_fresh(node.clock.monotonic_ns())

@@ -10,7 +10,8 @@ part.
 | step | log | word |
 |---|---|---|
 | begin an attempt | destination | RECEIVE |
-| the keys, then what has changed since | destination | BRING |
+| the keys | destination | BULK |
+| what has changed since | destination | BRING |
 | from here on commands for the slots wait | source | SEAL |
 | the last changes: the slots are the destination's | destination | OWN |
 | the keys can be deleted | source | GIVE |
@@ -25,7 +26,8 @@ Only the leader that has watched the keys since an attempt began can tell what i
 its commands for the source's log itself, in its own term, or the attempt is over: they are never forwarded to a later
 leader.
 
-What this leaves out: which moves are carried out when (`moving`).
+What this leaves out: which moves are carried out when (`moving`), what the parts hold (`move_parts`), and how nodes
+that hold both shards are spared the keys (`abridging`).
 """
 
 from __future__ import annotations
@@ -36,13 +38,14 @@ from typing import TYPE_CHECKING, Protocol
 
 from redraft.cluster.slot_moves import EndMove, SlotMove
 from redraft.commands import errors
-from redraft.commands.slot_moves import DECLINED, MORE, MORE_OF_IT, OWNED, RECEIPTS, pack_slots
+from redraft.commands.slot_moves import DECLINED, MISSED, MORE, OWNED, pack_slots
 from redraft.ids import GroupId
-from redraft.keyspace import library
+from redraft.keyspace import bulk, library
+from redraft.keyspace.bulk import MORE_OF_IT, RECEIPTS, Bulk, Recipe
 from redraft.keyspace.ownership import STALE
-from redraft.levels import PORTIONS
+from redraft.levels import BULKS, PORTIONS
 from redraft.node.move_pace import MovePace
-from redraft.node.move_parts import parts
+from redraft.node.move_parts import Copy, parts
 from redraft.node.slot_map import SlotMap, place_of
 from redraft.node.talks import FailedError, Said, Side, Steps, expect
 from redraft.resp.encoder import encode
@@ -53,8 +56,10 @@ if TYPE_CHECKING:
     from redraft.cluster.config_group import ConfigGroup
     from redraft.errors import CommandError
     from redraft.keyspace.database import Database
+    from redraft.node.abridging import Abridging
     from redraft.node.config_changes import ConfigChanges
     from redraft.node.desk import Desk
+    from redraft.node.peers import Peers
 
 log = logging.getLogger("redraft.cluster")
 
@@ -62,6 +67,11 @@ FEW_CHANGES = 100
 """The slots are sealed once at most this many changed keys remain to be sent."""
 MOST_ROUNDS = 20
 """After this many rounds of sending changes, the slots are sealed however many remain."""
+PACED_CHANGES = 1000
+"""A round of fewer changes than this is not held back for the sake of clients."""
+MOST_MISSES = 4
+WHOLE_BULKS = 32
+"""After `MOST_MISSES` bulks in a row that the destination's leader could not make itself, so many are sent whole."""
 COPIES = "copies"
 """The phase in which all keys are brought for the first time."""
 FOR_GOOD = 1 << 62
@@ -76,10 +86,12 @@ node that does not lead, or not yet."""
 class Host(Protocol):
     """What this module needs from the node."""
 
+    abridging: Abridging
     changes: ConfigChanges
     clock: Clock
     config: ConfigGroup
     desk: Desk
+    peers: Peers
     slot_map: SlotMap
     steady_ms: int
 
@@ -93,8 +105,8 @@ class Progress:
     """How far a move is."""
 
     __slots__ = (
-        "attempts", "began_ms", "is_stuck", "keys", "pause_us", "percent", "phase", "problem", "size_bytes",
-        "started_ns",
+        "attempts", "began_ms", "is_paced", "is_stuck", "keys", "pause_us", "percent", "phase", "problem",
+        "size_bytes", "started_ns",
     )  # fmt: skip
 
     def __init__(self, started_ns: int, began_ms: int) -> None:
@@ -103,6 +115,8 @@ class Progress:
         """When the move began, by the state's time of the source shard."""
         self.attempts = 0
         self.phase = "waits"
+        self.is_paced = False
+        """Whether its work may wait for that of clients (`move_pace`)."""
         self.percent = 0
         """The percentage that was copied, not counting keys that have changed since."""
         self.keys = 0
@@ -127,6 +141,13 @@ class Carrier:
         self._slots = in_ranges(move.slots)
         self._changed: dict[tuple[bytes, bytes], None] = {}
         """Keys that were changed since they were brought: database and name, in order."""
+        self._copy: Copy | None = None
+        self._misses = 0
+        """How many bulks in a row have come without their keys (`abridging`)."""
+        self._whole_until = 0
+        """Parts with a lower number are not abridged."""
+        self._next_part = 0
+        """The number of the next part."""
         self._is_spoiled = False
         """Whether a database was emptied meanwhile."""
         self._ahead_ms = -FOR_GOOD, FOR_GOOD
@@ -142,13 +163,14 @@ class Carrier:
     def _begin_attempt(self) -> None:
         self._attempt = self.term << 32 | self.progress.attempts
         self.progress.attempts += 1
+        self.progress.is_paced = False
 
     # The observer of the keyspace (see `Keyspace.observe`).
 
     def on_write(self, database: Database, key: bytes, told: bool) -> None:
         """A key is about to change."""
         if key_slot(key) in self._slots:
-            self._changed[b"%d" % self._keyspace.number_of(database), key] = None
+            self._note(b"%d" % self._keyspace.number_of(database), key)
 
     def on_replace(self, number: int) -> None:
         """A database is about to lose all its keys."""
@@ -156,7 +178,11 @@ class Carrier:
 
     def _on_receipt(self, database: Database, key: bytes, told: bool) -> None:
         if key_slot(key) in self._slots:
-            self._changed[RECEIPTS, key] = None
+            self._note(RECEIPTS, key)
+
+    def _note(self, number: bytes, key: bytes) -> None:
+        if self._copy is None or not self._copy.is_ahead(number, key):
+            self._changed[number, key] = None
 
     # The steps.
 
@@ -257,30 +283,44 @@ class Carrier:
             yield from self._catch_up()
             return
         self._on_time_answer(self._said_ms, answer)
-        number = 0
-        keyspace, progress = self._keyspace, self.progress
+        keyspace = self._keyspace
         keyspace.observe(self)
         keyspace.receipts.on_change = self._on_receipt
         try:
-            progress.phase, progress.percent, progress.keys, progress.size_bytes = COPIES, 0, 0, 0
-            progress.is_stuck = False
-            for part in self._parts(self._all()):
-                yield self._bring(number, part)
-                number += 1
-            progress.phase, progress.percent = "follows", 100
-            for _ in range(MOST_ROUNDS):
-                if len(self._changed) <= FEW_CHANGES:
-                    break
-                for part in self._parts(self._take_changes()):
-                    yield self._bring(number, part)
-                    number += 1
-            yield None
-            yield from self._hand_over(number)
+            yield from self._copy_all()
+            yield from self._follow()
+            yield from self._hand_over()
         finally:
             keyspace.stop_observing(self)
             keyspace.receipts.on_change = None
 
-    def _hand_over(self, number: int) -> Steps:
+    def _copy_all(self) -> Steps:
+        progress = self.progress
+        progress.phase, progress.percent, progress.keys, progress.size_bytes = COPIES, 0, 0, 0
+        progress.is_stuck, progress.is_paced = False, True
+        divides, is_quiet = self._node.config.table.level >= PORTIONS, self._pace.is_quiet
+        self._copy = copy = Copy(self._keyspace, self._move.slots, self._changed, divides=divides, is_quiet=is_quiet)
+        for recipe, found in copy:
+            progress.percent = copy.percent()
+            yield self._bulk(recipe, found) if self._node.config.table.level >= BULKS else self._bring(found.words())
+        self._copy = None
+        yield None  # what was missed counts as changed
+
+    def _follow(self) -> Steps:
+        """Bring what has changed, until little is left. Clients have their share only while that shrinks quickly."""
+        self.progress.phase, self.progress.percent = "follows", 100
+        before = FOR_GOOD
+        for _ in range(MOST_ROUNDS):
+            if len(self._changed) <= FEW_CHANGES:
+                break
+            self.progress.is_paced &= PACED_CHANGES <= len(self._changed) <= before // 2
+            before = len(self._changed)
+            for part in self._parts(self._take_changes()):
+                yield self._bring(part)
+        self.progress.is_paced = False
+        yield None
+
+    def _hand_over(self) -> Steps:
         """Seal the slots, and bring what is left."""
         self.progress.phase = "seals"
         closed_ns = self._node.clock.monotonic_ns()
@@ -289,12 +329,11 @@ class Carrier:
         last: list[bytes] = []
         for part in self._parts([*self._take_due(), *self._take_changes()]):
             if last:
-                yield self._bring(number, last)
-                number += 1
+                yield self._bring(last)
             last = part
         for part in self._parts(self._take_changes()):
             last += part  # keys that had to go meanwhile, though no client could ask for them: little more than names
-        answer = yield self._said_with(b"OWN", number, last, library.encode(self._keyspace.library))
+        answer = yield self._said_with(b"OWN", *_counts_of(last), library.encode(self._keyspace.library), *last)
         self._last_key = last[-2] if last else b""
         expect(answer)
         self._node.slot_map.done.add(self._number)
@@ -321,21 +360,48 @@ class Carrier:
 
     # What is brought.
 
-    def _bring(self, number: int, part: list[bytes]) -> Said:
-        """A command that carries some keys. The next ones are sent without waiting for its answer."""
+    def _bulk(self, recipe: Recipe, found: Bulk) -> Said:
+        """A command that carries the keys of a recipe. The next ones are sent without waiting for its answer."""
+        said_ms, keys, data = self._side.clocks.now_ms(), found.all_keys(), bulk.encode(found)
+        origin = self._node.abridging.name(self._move, recipe, found, data) if self._may_be_abridged() else b""
+
+        def hear(answer: bytes) -> None:
+            self._last_key = keys[-1]
+            if answer == encode(MISSED, 2):
+                self._misses += 1
+                if self._misses >= MOST_MISSES:
+                    self._whole_until = self._next_part + WHOLE_BULKS
+                self._changed.update({(recipe.database, key): None for key in keys})
+                return
+            if origin:
+                self._misses = 0
+            self._on_time_answer(said_ms, answer)
+
+        count = 0 if found.database.endswith(MORE_OF_IT) else len(keys)
+        return self._said_with(b"BULK", count, len(data), origin, data)._replace(hears=hear)
+
+    def _may_be_abridged(self) -> bool:
+        """Whether some node holds both shards, and it is of use to say where keys come from."""
+        source, to = (self._node.config.table.shards[group].replicas for group in (self._move.source, self._move.to))
+        return self._next_part >= self._whole_until and not {*source}.isdisjoint(to)
+
+    def _bring(self, part: list[bytes]) -> Said:
+        """As `_bulk`, for some keys with their records."""
         said_ms, last_key = self._side.clocks.now_ms(), part[-2]
 
         def hear(answer: bytes) -> None:
             self._last_key = last_key
             self._on_time_answer(said_ms, answer)
 
-        return self._said_with(b"BRING", number, part)._replace(hears=hear)
+        return self._said_with(b"BRING", *_counts_of(part), *part)._replace(hears=hear)
 
-    def _said_with(self, word: bytes, number: int, part: list[bytes], *known: bytes) -> Said:
+    def _said_with(self, word: bytes, keys: int, size_bytes: int, *words: bytes) -> Said:
+        """The command for the next part, which has so many keys."""
         self._check_goes_on()
-        self.progress.keys += sum(not number.endswith(MORE_OF_IT) for number in part[::3])
-        self.progress.size_bytes += sum(map(len, part))
-        return self._to(word, b"%d" % self._attempt, b"%d" % number, b"%d" % self._later_ms(), *known, *part)
+        self.progress.keys += keys
+        self.progress.size_bytes += size_bytes
+        number, self._next_part = self._next_part, self._next_part + 1
+        return self._to(word, b"%d" % self._attempt, b"%d" % number, b"%d" % self._later_ms(), *words)
 
     def _on_time_answer(self, said_ms: int, answer: bytes) -> None:
         """The destination has answered with its state's time, of some moment since it was asked. Raises FailedError."""
@@ -360,18 +426,6 @@ class Carrier:
         if self._is_spoiled or is_cancelled or self._side.shard.keyspace is not self._keyspace:
             raise FailedError
 
-    def _all(self) -> Iterator[tuple[bytes, bytes]]:
-        """All keys of the slots."""
-        numbered = [(b"%d" % number, database) for number, database in self._keyspace.databases.items()]
-        numbered.append((RECEIPTS, self._keyspace.receipts))
-        sized = [(number, database, database.size) for number, database in numbered if database.size]
-        slots, before, whole = sorted(self._slots), 0, sum(size for *_, size in sized)
-        for number, database, size in sized:
-            for passed, slot in enumerate(slots):
-                self.progress.percent = 100 * (before + size * passed // len(slots)) // whole
-                yield from [(number, key) for key in database.keys_in_slot(slot)]
-            before += size
-
     def _parts(self, places: Iterable[tuple[bytes, bytes]]) -> Iterator[list[bytes]]:
         divides, now_ms = self._node.config.table.level >= PORTIONS, self._side.shard.applied.time_ms
         return parts(self._keyspace, places, self._changed, now_ms, divides=divides, is_quiet=self._pace.is_quiet)
@@ -388,6 +442,11 @@ class Carrier:
             for _, key in database.due.irange(None, (now_ms + 1, b"")):
                 if key_slot(key) in self._slots:
                     yield b"%d" % number, key
+
+
+def _counts_of(part: list[bytes]) -> tuple[int, int]:
+    """How many keys a part begins, and how many bytes it has."""
+    return sum(not number.endswith(MORE_OF_IT) for number in part[::3]), sum(map(len, part))
 
 
 def is_sealed(side: Side, number: int) -> bool:

@@ -1,6 +1,7 @@
 """What a move brings: keys with their records, so many at a time that each end works for a millisecond or a few.
 
-A large value goes in portions, each of them a record of its own; a receipt goes whole. If it changes meanwhile, what is
+First all keys go, in the order of their places (`Copy`); then those that have changed behind the copy (`parts`). A
+large value goes in portions, each of them a record of its own; a receipt goes whole. If it changes meanwhile, what is
 left of it does not go: whoever watches the keys (`node.move_carrier`) brings it anew.
 """
 
@@ -8,30 +9,81 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator
 
-from redraft.commands.slot_moves import MORE_OF_IT, RECEIPTS
+from redraft.keyspace import bulk
+from redraft.keyspace.bulk import RECEIPTS, Bulk, Portion, Recipe, Span
+from redraft.keyspace.database import Database
+from redraft.keyspace.key_places import CRC_BITS, PLACES, place_of
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.sizes import value_bytes
+from redraft.slots import SlotRanges
 from redraft.values import codec
-from redraft.values.value import AnyValue, Divisible
 
 PART_KEYS = 250
 PART_BYTES = 128 * 1024
 """The approximate size of one part. With four times as much, a client of both shards waits four times as long."""
 QUIET_FACTOR = 4
 """Parts are this many times larger at a nearly idle node, since each entry costs each replica an fsync."""
+NEVER_LARGE = 1 << 62
 
 Place = tuple[bytes, bytes]
 """The number of a database, and the name of a key in it."""
+
+
+class Copy:
+    """All keys of some slots, as they are when each part is asked for."""
+
+    def __init__(
+        self, keyspace: Keyspace, slots: SlotRanges, changed: Collection[Place], *, divides: bool,
+        is_quiet: Callable[[], bool],
+    ) -> None:  # fmt: skip
+        """`changed` are the places that are to be brought anew. `divides`: the other shard knows portions."""
+        self._ranges = [(first << CRC_BITS, last + 1 << CRC_BITS) for first, last in slots]
+        self._changed, self._divides, self._is_quiet = changed, divides, is_quiet
+        numbered = keyspace.by_word().items()
+        self._sized = [(number, database, database.size) for number, database in numbered if database.size]
+        self._next_places = {number: 0 for number, *_ in self._sized}
+        """Where the copy of each database goes on."""
+
+    def is_ahead(self, number: bytes, key: bytes) -> bool:
+        """Whether the copy will still come to a key, so that nobody need take note of its changes."""
+        next_place = self._next_places.get(number, PLACES)
+        return next_place < PLACES and place_of(key) >= next_place
+
+    def percent(self) -> int:
+        """How much was copied, if keys are spread evenly over the slots."""
+        places = sum(end - first for first, end in self._ranges)
+        done = sum(
+            size * sum(max(0, min(end, self._next_places[number]) - first) for first, end in self._ranges)
+            for number, _, size in self._sized
+        )
+        return 100 * done // (places * sum(size for *_, size in self._sized) or 1)
+
+    def __iter__(self) -> Iterator[tuple[Recipe, Bulk]]:
+        for number, database, _ in self._sized:
+            for first, end in self._ranges:
+                yield from self._of_range(number, database, first, end)
+            self._next_places[number] = PLACES
+
+    def _of_range(self, number: bytes, database: Database, first: int, end: int) -> Iterator[tuple[Recipe, Bulk]]:
+        large_bytes = PART_BYTES if self._divides and number != RECEIPTS else NEVER_LARGE
+        while first < end:
+            factor = QUIET_FACTOR if self._is_quiet() else 1
+            span = Span(number, first, end, factor * PART_KEYS, factor * PART_BYTES, large_bytes)
+            found, large, first = bulk.gather(database, span)
+            self._next_places[number] = first
+            if found.string_keys or found.keys:
+                yield span, found
+            for key in large:
+                if (number, key) not in self._changed:
+                    yield from _portions(database, (number, key), self._changed)
 
 
 def parts(
     keyspace: Keyspace, places: Iterable[Place], changed: Collection[Place], now_ms: int, *, divides: bool,
     is_quiet: Callable[[], bool],
 ) -> Iterator[list[bytes]]:  # fmt: skip
-    """Keys with their records, as they are when each part is asked for: a number, a name and a record for each.
-
-    `changed` are the places that are to be brought anew. `divides`: the other shard knows portions.
-    """
+    """Keys with their records, as they are when each part is asked for: a number, a name and a record for each. The
+    other arguments are those of `Copy`."""
     part: list[bytes] = []
     size, factor = 0, 1
     for place in places:
@@ -55,28 +107,14 @@ def _records(
         return ((number, key, b""),)
     if (len(value) if type(value) is bytes else value_bytes(value)) <= PART_BYTES or not divides or number == RECEIPTS:
         return ((number, key, codec.encode(value, deadline_ms)),)
-    return _records_of_portions(place, value, deadline_ms, changed)
+    return ((each.database, key, each.records[0]) for _, each in _portions(database, place, changed))
 
 
-def _records_of_portions(
-    place: Place, value: AnyValue, deadline_ms: int | None, changed: Collection[Place]
-) -> Iterator[tuple[bytes, bytes, bytes]]:
-    number, key = place
-    for start, portion in _portions(value):
-        if start and place in changed:
+def _portions(database: Database, place: Place, changed: Collection[Place]) -> Iterator[tuple[Portion, Bulk]]:
+    """A large value in portions, until it changes."""
+    value = database.peek(place[1])
+    for portion in () if value is None else bulk.portions(*place, value, PART_KEYS, PART_BYTES):
+        found = None if portion.start and place in changed else bulk.maybe_portion(database, portion)
+        if found is None:
             return
-        yield number + MORE_OF_IT if start else number, key, codec.encode(portion, deadline_ms)
-
-
-def _portions(value: AnyValue) -> Iterator[tuple[int, AnyValue]]:
-    """A large value in portions, and where each begins."""
-    if isinstance(value, bytes | bytearray):
-        for start in range(0, len(value), PART_BYTES):
-            yield start, bytearray(value[start : start + PART_BYTES])
-        return
-    if not isinstance(value, Divisible):
-        yield 0, value
-        return
-    step = min(PART_KEYS, max(1, PART_BYTES * len(value) // value.memory_bytes()))
-    for start in range(0, max(1, len(value)), step):  # a stream without entries is a value, too
-        yield start, value.portion(start, start + step)
+        yield portion, found

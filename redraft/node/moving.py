@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING
 from redraft.cluster.slot_moves import Moves, active
 from redraft.commands.slot_moves import MORE, pack_slots
 from redraft.ids import GroupId
-from redraft.node.move_carrier import COPIES, FOR_GOOD, Carrier, Host, Progress, is_sealed
+from redraft.node.abridging import PREPARED_KEYS
+from redraft.node.move_carrier import FOR_GOOD, Carrier, Host, Progress, is_sealed
 from redraft.node.move_pace import MovePace
 from redraft.node.move_parts import QUIET_FACTOR
 from redraft.node.slot_map import place_of
@@ -26,9 +27,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("redraft.cluster")
 
-PREPARED_KEYS = 8192
-"""How many keys of a shard are indexed by slot in each Raft tick (4 ms), before slots move; more at a nearly idle
-node."""
 PAUSE_TICKS = 5
 """Raft ticks between an attempt that has failed and the next."""
 STUCK_TICKS = 100
@@ -62,22 +60,21 @@ class Moving:
             return
         node = self._node
         passed_ms = node.clock.monotonic_ns() // 1_000_000 - node.steady_ms
-        self.is_held_up = bool(self._talks) and self._stepped_ms == node.steady_ms and passed_ms >= TURN_MS
+        self.is_held_up = self._stepped_ms == node.steady_ms and passed_ms >= TURN_MS
         if not self.is_held_up:
             self._stepped_ms = node.steady_ms
             has_turn = self._pace.take_turn(node.steady_ms)
             for number, talk in list(self._talks.items()):
-                if has_turn or self.progress[number].phase != COPIES:
+                if has_turn or not self.progress[number].is_paced:
                     talk.step()
-            if has_turn and self._clearing:
-                waited_for = {move.to for move in node.config.table.moves.values()}
-                for group in waited_for & self._clearing.keys():
-                    self._clearing[group].step()
+            for talk in list(self._clearing.values()) if has_turn else ():
+                talk.step()
 
     def tick(self) -> None:
         """A Raft tick: begin what can be begun, and leave what others lead now."""
         node = self._node
         table = node.config.table
+        node.peers.abridge_by(node.abridging.abridge if table.moves else None)
         if table.recovery:
             return  # it is decided anew who owns which slots
         for number, talk in list(self._talks.items()):
@@ -90,7 +87,7 @@ class Moving:
         for number in [each for each in self.progress if each not in table.moves]:
             del self.progress[number]
             self._rest.pop(number, None)
-        if table.moves:
+        if table.moves or self._clearing:
             self._pace.look(sum([side.shard.executor.commands for side in node.sides]), node.steady_ms)
         unprepared = self._prepare(table.moves)
         for number in active(table.moves) if table.moves else ():
@@ -121,10 +118,7 @@ class Moving:
         return {side.shard.group for side in sides if side.shard.keyspace.prepare_slots(keys)}
 
     def _clear(self) -> None:
-        """Delete the keys that finished moves have left behind, where this node leads: some at each Raft tick, unless
-        the next move waits for it (see `step`)."""
-        for talk in list(self._clearing.values()):
-            talk.step()
+        """Begin to delete the keys that finished moves have left behind, where this node leads."""
         for group in [group for group, talk in self._clearing.items() if talk.is_over]:
             del self._clearing[group]
         table = self._node.config.table

@@ -13,6 +13,7 @@ from redraft.clock import Clock
 from redraft.cluster.config_group import ConfigGroup
 from redraft.commands.table import CommandTable
 from redraft.ids import Index, NodeId
+from redraft.node.abridging import Abridging
 from redraft.node.admission import Admission
 from redraft.node.away import Away
 from redraft.node.balance import Balance
@@ -128,6 +129,7 @@ class Parts:
     """Takes clients' commands to the side of their shard: the switch or, with only one shard, the router."""
 
     # Other nodes.
+    abridging: Abridging
     away: Away
     balance: Balance
     bundles: Bundles

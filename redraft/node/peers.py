@@ -153,6 +153,8 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
     slow: list[SlowWord] = []
     table_version: int = 0
     """The version of the config table by which the sender has made this frame; 0 if it runs an older version."""
+    is_abridged: bool = False
+    """Whether keys were left out of its entries or requests (see `abridging`)."""
 
 
 FULL_BYTES = 64 << 20
@@ -202,6 +204,7 @@ class Peers:
     def __init__(self) -> None:
         self.table_version = 0
         """The version of this node's config table, which each frame names."""
+        self._abridge: Callable[[NodeId, Frame], Frame] | None = None
         self._links: dict[NodeId, int] = {}
         """When the link to each node was opened, by the wall clock."""
         self._frames: dict[NodeId, Frame] = {}
@@ -252,6 +255,10 @@ class Peers:
     def _forget_full(self, peer: NodeId) -> None:
         self._sizes.pop(peer, None)
         self._full = [each for each in self._full if each[0] != peer]
+
+    def abridge_by(self, abridge: Callable[[NodeId, Frame], Frame] | None) -> None:
+        """Have frames shortened before they leave, from now on; None: no longer."""
+        self._abridge = abridge
 
     def tell_clocks(self) -> None:
         """Have the next frame to each node tell of the clocks here."""
@@ -386,6 +393,6 @@ class Peers:
             if peer in untold:
                 untold.discard(peer)
                 frame = structs.replace(frame, clocks=word())
-            frames.append((peer, _encode(frame)))
+            frames.append((peer, _encode(frame if self._abridge is None else self._abridge(peer, frame))))
         self._run_ids, self._beat = None, 0
         return frames

@@ -115,6 +115,7 @@ class Batch:
         "expiring",
         "fragments",
         "index",
+        "is_early",
         "is_urgent",
         "items",
         "joined",
@@ -153,6 +154,8 @@ class Batch:
         self.applied = False
         self.is_urgent = False
         """Whether it waits neither for more writes nor for the entry under way."""
+        self.is_early = False
+        """Whether it was closed before it was full, and has not had its turn yet: that is no congestion."""
         self.tried: list[Tried] = []
         """The items that must be tried before the batch can be logged."""
         self.expiring: list[Expiring] = []

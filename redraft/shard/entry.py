@@ -108,7 +108,7 @@ def commands(data: bytes) -> Iterator[LoggedCommand]:
 
 def runs(data: bytes) -> Iterator[LoggedRun]:
     """As `commands`, in runs. Raises DamagedDataError."""
-    argvs = _decoded(data)
+    argvs = unpack(data, header(data).commands, HEADER_BYTES)
     if not argvs:
         return
     names = [argv[0] for argv in argvs]
@@ -129,12 +129,13 @@ def runs(data: bytes) -> Iterator[LoggedRun]:
         start = stop
 
 
-def _decoded(data: bytes) -> list[list[bytes]]:
-    """All that is in an entry: hiredis reads it as one array of arrays."""
+def unpack(data: bytes, count: int, start: int = 0) -> list[list[bytes]]:
+    """So many packed commands, which fill some bytes from `start` on: hiredis reads them as one array of arrays. Raises
+    DamagedDataError."""
     reader = hiredis.Reader(notEnoughData=None)
     try:
-        reader.feed(b"*%d\r\n" % header(data).commands)
-        reader.feed(data, HEADER_BYTES, len(data) - HEADER_BYTES)
+        reader.feed(b"*%d\r\n" % count)
+        reader.feed(data, start, len(data) - start)
         argvs = reader.gets()
     except hiredis.ProtocolError as error:
         raise DamagedDataError(f"a log entry does not hold commands: {error}") from error

@@ -207,6 +207,12 @@ class Shard:
         batch.add_write(None, *named, database)
         return self.add_write(owner, command, argv, database)
 
+    def end_batch(self) -> None:
+        """Have what comes from now on stand in another entry than what has come so far."""
+        if self.batch.items:
+            self.batch.is_early = True
+            self._close_batch()
+
     def read_blocking(self, token: int, owner: Any, command: Command, argv: list[bytes], database: int) -> Reply:
         """Execute a read that may wait."""
         self.executor.read_context.waiter_token = token
@@ -269,13 +275,18 @@ class Shard:
         """Whether no more writes should be taken: Raft has refused the last proposal for now, or the batches that wait
         for their trial hold `BATCH_BYTES` or more."""
         closed = self._closed
-        return bool(closed) and (not closed[0].tried or sum(batch.logged_bytes for batch in closed) >= BATCH_BYTES)
+        if not closed:
+            return False
+        return not (closed[0].tried or closed[0].is_early) or sum(each.logged_bytes for each in closed) >= BATCH_BYTES
 
     # Raft.
 
     def may_propose(self) -> bool:
         """Whether `propose` would make an entry of the open batch: it holds something, and no other is under way, or
-        few are and it is full or urgent (and has no script, which must see what they do)."""
+        few are and it is full or urgent (and has no script, which must see what they do). A batch that was closed early
+        is proposed at once."""
+        if self._closed and self._closed[0].is_early:
+            return True
         if not self._in_flight:
             return bool(self.batch.items or (self._closed and self._closed[0].tried))
         if self.batch.tried:
@@ -306,6 +317,7 @@ class Shard:
             if not self._closed:
                 self._close_batch()
             batch = self._closed.popleft()
+            batch.is_early = False
             if not batch.writes:
                 outcomes.append(self._execute(batch, entry.EntryHeader(self.applied.time_ms, 0)))
                 continue

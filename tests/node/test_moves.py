@@ -270,6 +270,7 @@ def test_keys_that_have_moved_are_evicted_as_any_others(fleet: Fleet) -> None:
 def test_nobody_hears_that_keys_are_gone_which_have_only_moved(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     """Their old shard deletes them little by little. Some are over there by the time to live that they had."""
     monkeypatch.setattr("redraft.commands.slot_moves.CLEARED_KEYS", 1)
+    monkeypatch.setattr("redraft.node.move_pace.BUSY_A_SECOND", 0)
     listener, client = fleet[2].connect(), fleet[3].connect()
     tag = "{" + keys_at(fleet, 1)[0] + "}"
     say(fleet, client, *(f"SET {tag}{number} v PX 2000" for number in range(60)))

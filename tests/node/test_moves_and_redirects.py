@@ -60,6 +60,7 @@ def test_no_command_finds_some_of_its_keys_here_and_some_there(
 ) -> None:
     """Redis answers TRYAGAIN then, and ASK for one key. Here all keys of a slot change their shard in one instant."""
     monkeypatch.setattr(move_parts, "PART_KEYS", 1)
+    monkeypatch.setattr(move_parts, "QUIET_FACTOR", 1)
     tag = keys_at(1)[0]
     slot, keys = key_slot(tag.encode()), [f"{{{tag}}}{number}" for number in range(20)]
     for world in fleet.worlds.values():

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from redraft.cluster.slot_moves import MoveSlots
 from redraft.ids import GroupId
-from redraft.node import move_parts
 from redraft.slots import key_slot
 from redraft.values.hash import Hash
-from redraft.values.value import AnyValue
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import finish_moves, fleet_of_four
 
@@ -77,15 +73,14 @@ def test_a_value_that_is_touched_between_two_portions_when_its_slots_are_sealed_
     """As by an eviction: no client can ask for it any more."""
     client, source, touched = fleet[3].connect(), fleet[2].node.sides[1].shard.keyspace, []
     say(fleet, client, *BUILT)
-    portions = move_parts._portions
+    portion_of = Hash.portion
 
-    def touch(value: AnyValue) -> Iterator[tuple[int, AnyValue]]:
-        for start, portion in portions(value):
-            yield start, portion
-            if source.ownership is not None and source.ownership.leaving and not touched and isinstance(value, Hash):
-                touched.append(source.databases[0].mutable(f"{TAG}hash".encode(), 0))
+    def touch(value: Hash, start: int, end: int) -> Hash:
+        if source.ownership is not None and source.ownership.leaving and not touched:
+            touched.append(source.databases[0].mutable(f"{TAG}hash".encode(), 0))
+        return portion_of(value, start, end)
 
-    monkeypatch.setattr(move_parts, "_portions", touch)
+    monkeypatch.setattr(Hash, "portion", touch)
     move(fleet)
     for number in range(30):
         client.ask(f"HSET {TAG}hash f{number} new")

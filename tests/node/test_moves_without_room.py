@@ -12,7 +12,7 @@ from msgspec import structs
 
 from redraft.cluster.slot_moves import CancelMove, MoveSlots
 from redraft.ids import GroupId
-from redraft.node.move_carrier import Carrier
+from redraft.keyspace.keyspace import Keyspace
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import fleet_of_four
@@ -93,8 +93,7 @@ def test_a_move_whose_keys_are_refused_for_any_reason_says_which(fleet: Fleet, m
     client = fleet[3].connect()
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS[:30]])[-1] == b"OK"
     with monkeypatch.context() as patched:
-        patched.setattr(Carrier, "_all", lambda self: [(b"no number", KEYS[0].encode())])
-        patched.setattr("redraft.node.move_parts._records", lambda _, place, *rest, **more: [(*place, b"a value")])
+        patched.setattr(Keyspace, "by_word", lambda self: {b"no number": self.databases[0]})
         told = begin_move(fleet)
     assert told["state"] == b"is stuck"
     assert b"ERR" in told["problem"]

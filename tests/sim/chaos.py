@@ -665,13 +665,15 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
             if self.stopped or random.random() >= part:
                 return
             machine = cluster.machine_of(to)
-            messages = [each for each in decode_frame(data).raft if not isinstance(each[1], InstallSnapshot)]
+            frame = decode_frame(data)
+            messages = [each for each in frame.raft if not isinstance(each[1], InstallSnapshot)]
             teller = cluster.machine_of(sender)
             if machine is None or teller is None or not machine.up or not messages:
                 return
             random.shuffle(messages)
             delay_ns = random.randint(0, random.choice((5 * MS, 500 * MS, 5 * SECOND)))
-            events.after(delay_ns, again, (machine, machine.life, sender, teller.life, Frame(raft=messages)))
+            frame = Frame(raft=messages, is_abridged=frame.is_abridged)
+            events.after(delay_ns, again, (machine, machine.life, sender, teller.life, frame))
 
         cluster.on_frame = watch
 

@@ -67,7 +67,7 @@ class Hoards:
 
     def _hear(self, word: bytes, number: int, is_logged: bool) -> None:
         """A move says a word: have hoards of its slots change until these are sealed, and go from then on."""
-        if self._stopped or not is_logged or word not in (b"RECEIVE", b"BRING", b"SEAL"):
+        if self._stopped or not is_logged or word not in (b"RECEIVE", b"BULK", b"BRING", b"SEAL"):
             return
         tables = [machine.node.config.table for machine in self._cluster.up()]
         move = next((table.moves[number] for table in tables if number in table.moves), None)

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from redraft.cluster.slot_moves import SlotMove
     from sim.cluster import Cluster
 
-WORDS = (b"RECEIVE", b"BRING", b"DECLINE", b"CLEAR", b"SEAL", b"SEAL", b"GIVE", b"UNSEAL", b"OWN", b"OWN", b"OWN")
+WORDS = (b"RECEIVE", b"BULK", b"BRING", b"DECLINE", b"CLEAR", b"GIVE", b"UNSEAL", *[b"SEAL"] * 2, *[b"OWN"] * 3)
 """What a move says to the logs of its shards; most often disturbed is what decides."""
 HERE = (b"SEAL", b"GIVE", b"UNSEAL")
 """Those that the source's leader puts into its own log."""

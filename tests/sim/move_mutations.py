@@ -10,8 +10,8 @@ OF_MOVES = (
          "if coming is None:"),
     ), shards=3, only="move"),
     Mutation("changes-not-brought", "what is changed while keys are copied stays behind", (
-        ("node/move_carrier.py", "        if key_slot(key) in self._slots:\n            self._changed[b",
-         "        if False:\n            self._changed[b"),
+        ("node/move_carrier.py", "        if key_slot(key) in self._slots:\n            self._note(b",
+         "        if False:\n            self._note(b"),
     ), shards=3, only="move"),
     Mutation("open-while-sealed", "commands are taken for slots whose seal is on its way", (
         ("node/move_carrier.py", "self._side.shard.closed |= self._slots", "pass"),
@@ -43,7 +43,7 @@ OF_MOVES = (
         ("node/switch.py", "if session.map_version != self._node.slot_map.version:", "if False:"),
     ), shards=3, only="move"),
     Mutation("receipts-left-behind", "what writes with names were answered does not go with their keys", (
-        ("node/move_carrier.py", "        numbered.append((RECEIPTS, self._keyspace.receipts))\n", ""),
+        ("keyspace/keyspace.py", " | {RECEIPTS: self.receipts}", ""),
     ), shards=3, only="move"),
     Mutation("half-a-value-left", "a large value that goes while its slots are sealed stays half at the other shard", (
         ("node/move_carrier.py", "        for part in self._parts(self._take_changes()):\n            last +=",
@@ -61,6 +61,15 @@ OF_MOVES = (
     Mutation("map-before-membership", "a node that has become a member of a shard routes as if it were none", (
         ("node/replica.py", " or shard.applied.conf is not self._conf:", ":"),
     ), shards=3, copies=3, only="move change_members flush lagging_replica"),
+    Mutation("own-keys-are-trusted", "a node makes the keys of a move itself, and does not compare the digest", (
+        ("node/abridging.py", ".digest() != origin.sha256:", " is None:"),
+    ), shards=3, only="move"),
+    Mutation("missed-keys-stay-behind", "keys that the destination's leader could not make itself are not sent", (
+        ("node/move_carrier.py", "self._changed.update({(recipe.database, key): None for key in keys})", "pass"),
+    ), shards=3, only="move"),
+    Mutation("behind-counts-as-ahead", "a change of a key that was copied already is left to the copy", (
+        ("node/move_parts.py", "next_place < PLACES and place_of(key) >= next_place", "next_place < PLACES"),
+    ), shards=3, only="move"),
     Mutation("new-log-is-trusted", "who has lost the log of a shard that was added votes with an empty one", (
         ("node/composition.py", "    node.memory.begin_group(side.shard.group, raft)\n", ""),
     ), shards=2, only="new_shard"),

@@ -84,7 +84,7 @@ class Relays:
         if word in (b"GIVE", b"UNSEAL"):
             for relay in relays:
                 events.after(self._random.randint(0, 300 * MS), relay.on_decided)
-        elif word in (b"RECEIVE", b"BRING") and not is_logged:
+        elif word in (b"RECEIVE", b"BULK", b"BRING") and not is_logged:
             events.after(0, self._maybe_begin, number)
 
     def _is_due(self, number: int, source: GroupId) -> bool:

@@ -9,7 +9,7 @@ from redraft.commands.command import Command, Reply
 from redraft.commands.table import CommandTable
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.keyspace.keyspace import Keyspace
-from redraft.levels import MOVES
+from redraft.levels import BULKS, MOVES
 from redraft.node.busy import Busy
 from redraft.node.clock_words import ClockWord
 from redraft.node.clocks import Clocks
@@ -213,7 +213,7 @@ class WatchedShard(Shard):
 
     def add_writes(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, packed: bytes) -> Batch:
         """Put a run of writes into the open batch. The words of moves come this way, one at a time."""
-        if command.internal and command.level == MOVES:
+        if command.internal and command.level in (MOVES, BULKS):
             self._machine.cluster.watch_move(argvs[0][1], int(argvs[0][2]), is_logged=True)
         return super().add_writes(owner, command, argvs, database, packed)
 

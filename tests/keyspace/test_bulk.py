@@ -1,0 +1,96 @@
+"""A recipe gives the same bytes wherever the keys are the same, whatever the history of the database."""
+
+from __future__ import annotations
+
+from random import Random
+
+import pytest
+
+from redraft.keyspace import bulk, key_places
+from redraft.keyspace.bulk import Gathered, Span
+from redraft.keyspace.database import Database
+from redraft.keyspace.key_places import CRC_BITS, PLACES, place_of
+from redraft.keyspace.keyspace import Keyspace
+from redraft.slots import key_slot
+from redraft.values import codec
+from support.tries import tries
+
+TWINS = [b"{t}plumless", b"{t}buckeroo"]
+"""Two keys of one place."""
+
+
+@pytest.fixture(autouse=True)
+def _short_lists(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(key_places, "ONE_LIST_KEYS", 300)
+    monkeypatch.setattr(key_places, "CROWDED_KEYS", 100)
+
+
+def contents(random: Random) -> dict[bytes, tuple[bytes, int | None]]:
+    names = [random.choice((b"", b"{t}", b"{u}")) + b"%d" % number for number in range(random.choice((5, 250)))]
+    return {key: (b"v" * random.choice((0, 5, 50, 500)), random.choice((None, None, 7))) for key in names}
+
+
+def filled(database: Database, held: dict[bytes, tuple[bytes, int | None]], random: Random) -> Database:
+    """A database that has some contents, and has had other keys, which were looked for by place."""
+    gone = [b"{t}gone%d" % number for number in range(random.choice((1, 400)))]
+    for key in random.sample([*held, *gone], len(held) + len(gone)):
+        value, deadline_ms = held.get(key, (b"", None))
+        database.put(key, value)
+        database.set_deadline(key, deadline_ms)
+    database.keys_in_slot(key_slot(b"t"))
+    for key in gone:
+        database.delete(key)
+    return database
+
+
+def spans(database: Database, first: int, end: int, *limits: int) -> list[Gathered]:
+    found = []
+    while first < end:
+        found.append(bulk.gather(database, Span(b"0", first, end, *limits)))
+        first = found[-1].next_place
+    return found
+
+
+@pytest.mark.parametrize("seed", range(tries(12)))
+def test_spans_have_each_key_once_and_are_the_same_on_all_replicas(seed: int) -> None:
+    random = Random(seed)
+    held, first = contents(random), random.choice((0, key_slot(b"t") << CRC_BITS))
+    end = random.choice((PLACES, key_slot(b"t") + 1 << CRC_BITS))
+    most_keys, most_bytes = random.choice((1, 7, 1000)), random.choice((1, 300, 1 << 20))
+    one, other = (spans(filled(Database(0), held, random), first, end, most_keys, most_bytes, 100) for _ in range(2))
+    assert one == other
+    words = [word for each in one for word in bulk.decode(bulk.encode(each.bulk)).words()]
+    wanted = {key: each for key, each in held.items() if first <= place_of(key) < end}
+    brought = sorted(zip(words[1::3], map(codec.decode, words[2::3]), strict=True))
+    assert brought == sorted((key, each) for key, each in wanted.items() if len(each[0]) <= 100)
+    assert sorted(key for each in one for key in each.large) == sorted(k for k in wanted if len(wanted[k][0]) > 100)
+    for each in one:
+        assert len(each.bulk.all_keys()) + len(each.large) <= most_keys
+        assert sum(len(key) + len(held[key][0]) for key in each.bulk.all_keys()) <= most_bytes + 100
+
+
+def test_keys_of_one_place_are_in_one_span() -> None:
+    assert place_of(TWINS[0]) == place_of(TWINS[1])
+    database = Database(0)
+    database.replace_all([*TWINS, b"{t}other"], [b"v"] * 3)
+    for limits in ((1, 1000, 100), (1000, 1, 100)):
+        found = [sorted(each.bulk.all_keys()) for each in spans(database, 0, PLACES, *limits)]
+        assert sorted(filter(None, found)) == [sorted(TWINS), [b"{t}other"]]
+
+
+@pytest.mark.parametrize("seed", range(tries(8)))
+def test_all_replicas_delete_the_same_keys_of_slots_and_their_next_flush_knows(seed: int) -> None:
+    """Those that come first by place and name: older versions execute the same entries."""
+    random, keyspace = Random(seed), Keyspace()
+    held = contents(random) | dict.fromkeys(TWINS, (b"v", None))
+    database = filled(keyspace.databases[0], held, random)
+    slots, limit = ((0, 5000), (key_slot(b"t"), key_slot(b"t"))), random.choice((1, 1, 40))
+    left = sorted((place_of(key), key) for key in held if key_slot(key) <= 5000 or key.startswith(b"{t}"))
+    while left:
+        database.dirty.clear()
+        assert keyspace.delete_slots(slots, limit) == len(left[:limit])
+        assert database.dirty == {key for _, key in left[:limit]}
+        assert [database.peek(key) for key in database.dirty] == [None] * len(database.dirty)
+        del left[:limit]
+    assert keyspace.delete_slots(slots, limit) == 0
+    keyspace.check()
