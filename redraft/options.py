@@ -253,6 +253,9 @@ _LIVE = (
     _row(RAFT, "auto-split-load", Int(0, LONG_MAX), "0",
          "The same for a shard that executes more commands a second than this for a minute; 0: never. It is divided "
          "where half of the work is on either side, and not at all if most of it is one slot's."),
+    _row(RAFT, "move-rest", Int(0, 1000), "60",
+         "While a node is busy with clients, it moves the keys of slots a piece at a time: at most one piece (128 KB "
+         "or 250 keys) in so many milliseconds. Less makes moves faster and clients slower; 0: they take all they can."),
     _row(RAFT, "replicas", Int(1, 9), "3",
          "How many nodes of a new cluster with several shards hold each of them, or all where there are fewer; the "
          "same for all nodes of initial-cluster. (A cluster with one shard has it on every node.)",

@@ -77,6 +77,7 @@ class Settings:
     initial_shards: int
     auto_split: int
     auto_split_load: int
+    move_rest: int
     replicas: int
     processes: int
     shared_port: int

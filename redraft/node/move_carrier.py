@@ -44,7 +44,7 @@ from redraft.keyspace import bulk, library
 from redraft.keyspace.bulk import MORE_OF_IT, RECEIPTS, Bulk, Recipe
 from redraft.keyspace.ownership import STALE
 from redraft.levels import BULKS, PORTIONS
-from redraft.node.move_pace import MovePace
+from redraft.node.move_pace import FULL_HASTE, MovePace
 from redraft.node.move_parts import Copy, parts
 from redraft.node.slot_map import SlotMap, place_of
 from redraft.node.talks import FailedError, Said, Side, Steps, expect
@@ -60,6 +60,7 @@ if TYPE_CHECKING:
     from redraft.node.config_changes import ConfigChanges
     from redraft.node.desk import Desk
     from redraft.node.peers import Peers
+    from redraft.settings import Settings
 
 log = logging.getLogger("redraft.cluster")
 
@@ -92,6 +93,7 @@ class Host(Protocol):
     config: ConfigGroup
     desk: Desk
     peers: Peers
+    settings: Settings
     slot_map: SlotMap
     steady_ms: int
 
@@ -105,7 +107,7 @@ class Progress:
     """How far a move is."""
 
     __slots__ = (
-        "attempts", "began_ms", "is_paced", "is_stuck", "keys", "pause_us", "percent", "phase", "problem",
+        "attempts", "began_ms", "haste", "is_stuck", "keys", "pause_us", "percent", "phase", "problem",
         "size_bytes", "started_ns",
     )  # fmt: skip
 
@@ -115,8 +117,8 @@ class Progress:
         """When the move began, by the state's time of the source shard."""
         self.attempts = 0
         self.phase = "waits"
-        self.is_paced = False
-        """Whether its work may wait for that of clients (`move_pace`)."""
+        self.haste = FULL_HASTE
+        """How little its work waits for that of clients (`move_pace`)."""
         self.percent = 0
         """The percentage that was copied, not counting keys that have changed since."""
         self.keys = 0
@@ -163,7 +165,7 @@ class Carrier:
     def _begin_attempt(self) -> None:
         self._attempt = self.term << 32 | self.progress.attempts
         self.progress.attempts += 1
-        self.progress.is_paced = False
+        self.progress.haste = FULL_HASTE
 
     # The observer of the keyspace (see `Keyspace.observe`).
 
@@ -297,7 +299,7 @@ class Carrier:
     def _copy_all(self) -> Steps:
         progress = self.progress
         progress.phase, progress.percent, progress.keys, progress.size_bytes = COPIES, 0, 0, 0
-        progress.is_stuck, progress.is_paced = False, True
+        progress.is_stuck, progress.haste = False, 0
         divides, is_quiet = self._node.config.table.level >= PORTIONS, self._pace.is_quiet
         self._copy = copy = Copy(self._keyspace, self._move.slots, self._changed, divides=divides, is_quiet=is_quiet)
         for recipe, found in copy:
@@ -307,17 +309,20 @@ class Carrier:
         yield None  # what was missed counts as changed
 
     def _follow(self) -> Steps:
-        """Bring what has changed, until little is left. Clients have their share only while that shrinks quickly."""
+        """Bring what has changed, until little is left."""
         self.progress.phase, self.progress.percent = "follows", 100
         before = FOR_GOOD
         for _ in range(MOST_ROUNDS):
             if len(self._changed) <= FEW_CHANGES:
                 break
-            self.progress.is_paced &= PACED_CHANGES <= len(self._changed) <= before // 2
+            if len(self._changed) < PACED_CHANGES:
+                self.progress.haste = FULL_HASTE
+            elif len(self._changed) > before // 2:
+                self.progress.haste += 1
             before = len(self._changed)
             for part in self._parts(self._take_changes()):
                 yield self._bring(part)
-        self.progress.is_paced = False
+        self.progress.haste = FULL_HASTE
         yield None
 
     def _hand_over(self) -> Steps:

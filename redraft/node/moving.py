@@ -16,7 +16,7 @@ from redraft.commands.slot_moves import MORE, pack_slots
 from redraft.ids import GroupId
 from redraft.node.abridging import PREPARED_KEYS
 from redraft.node.move_carrier import FOR_GOOD, Carrier, Host, Progress, is_sealed
-from redraft.node.move_pace import MovePace
+from redraft.node.move_pace import FULL_HASTE, MovePace
 from redraft.node.move_parts import QUIET_FACTOR
 from redraft.node.slot_map import place_of
 from redraft.node.talks import Said, Steps, Talk, leads
@@ -46,7 +46,7 @@ class Moving:
         self._rest: dict[int, int] = {}
         """Raft ticks until the next attempt of a move."""
         self._clearing: dict[GroupId, Talk] = {}
-        self._pace = MovePace()
+        self._pace = MovePace(node.settings)
         self._stepped_ms = -1
         """The start of the last tick that worked on moves."""
         self.is_held_up = False
@@ -63,9 +63,10 @@ class Moving:
         self.is_held_up = self._stepped_ms == node.steady_ms and passed_ms >= TURN_MS
         if not self.is_held_up:
             self._stepped_ms = node.steady_ms
-            has_turn = self._pace.take_turn(node.steady_ms)
+            hastes = [self.progress[number].haste for number in self._talks]
+            has_turn = self._pace.take_turn(node.steady_ms, max([0, *[each for each in hastes if each < FULL_HASTE]]))
             for number, talk in list(self._talks.items()):
-                if has_turn or not self.progress[number].is_paced:
+                if has_turn or self.progress[number].haste >= FULL_HASTE:
                     talk.step()
             for talk in list(self._clearing.values()) if has_turn else ():
                 talk.step()

@@ -2,14 +2,53 @@
 
 from __future__ import annotations
 
+import pytest
+
+from redraft.cluster.slot_moves import MoveSlots
+from redraft.ids import GroupId
+from redraft.node import move_carrier, move_pace, move_parts
 from redraft.node.move_pace import MovePace
+from redraft.slots import key_slot
+from support.fleet import RAFT_TICK_MS, say
+from support.shards import fleet_of_four
+from support.world import World
 
 
-def test_a_busy_node_does_forty_pieces_a_second_and_goes_on_at_once_when_its_clients_are_gone() -> None:
-    pace = MovePace()
+def test_a_busy_node_rests_as_long_as_it_is_told_and_goes_on_at_once_when_its_clients_are_gone() -> None:
+    pace = MovePace(World(move_rest=40).node.settings)
     pace.look(5000, 1000)
     assert not pace.is_quiet()
-    assert sum(map(pace.take_turn, range(1000, 2000))) == 40
-    pace.look(5010, 2000)
+    assert sum(map(pace.take_turn, range(1000, 2000))) == 25
+    assert sum(pace.take_turn(now_ms, haste=2) for now_ms in range(2000, 3000)) == 100
+    pace.look(5010, 3000)
     assert pace.is_quiet()
-    assert all(map(pace.take_turn, range(2000, 2100)))
+    assert all(map(pace.take_turn, range(3000, 3100)))
+
+
+def test_a_move_hurries_until_it_is_faster_than_the_clients_that_change_its_keys(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """They change three keys in the time of one part, which has one."""
+    monkeypatch.setattr(move_parts, "PART_KEYS", 1)
+    monkeypatch.setattr(move_pace, "BUSY_A_SECOND", 0)
+    monkeypatch.setattr(move_carrier, "FEW_CHANGES", 4)
+    monkeypatch.setattr(move_carrier, "PACED_CHANGES", 5)
+    fleet = fleet_of_four()
+    keys = [key for key in (f"key-{number}" for number in range(80)) if key_slot(key.encode()) // 4096 == 1]
+    client, moving, hastes = fleet[2].connect(), fleet[2].node.moving, set()
+    fleet[2].node.settings.move_rest = 3 * RAFT_TICK_MS
+    say(fleet, client, *[f"SET {key} 0" for key in keys])
+    fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    for number in range(2000):
+        for world in fleet.worlds.values():
+            world.clock.ns += RAFT_TICK_MS * 250_000
+        if not number % 4:
+            client.ask(f"INCR {keys[number // 4 % len(keys)]}")
+            for world in fleet.worlds.values():
+                world.node.raft_tick()
+        fleet.tick_all()
+        hastes |= {each.haste for each in moving.progress.values() if each.phase == "follows"}
+        if fleet[2].node.config.table.ended:
+            break
+    assert hastes >= {0, 1, 2}
+    assert fleet[2].node.config.table.ended[-1].end.keys < 8 * len(keys)  # without haste, 20 times all

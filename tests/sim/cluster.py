@@ -67,7 +67,7 @@ class Cluster:
         flusher.SLICE_UNITS, flusher.SLICE_NS = 8, 0
         # So shall a move, with a few dozen keys.
         move_parts.PART_KEYS, move_parts.PART_BYTES = 2, 300
-        move_parts.QUIET_FACTOR, move_pace.BUSY_A_SECOND, move_pace.REST_MS = 2, 20, 200
+        move_parts.QUIET_FACTOR, move_pace.BUSY_A_SECOND, move_carrier.PACED_CHANGES = 2, 20, 4
         move_carrier.FEW_CHANGES, slot_moves.CLEARED_KEYS = 1, 5
         # Some hundred bytes stand for more than a client's commands are parsed of at once.
         turns.PIECE_BYTES, turns.SLOW_PIECE_BYTES, turns.SMALL_CHUNK_BYTES = PIECES if small_pieces else WHOLE

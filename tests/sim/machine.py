@@ -70,6 +70,8 @@ from support.newer import commands_of
 if TYPE_CHECKING:
     from sim.cluster import Cluster
 
+MOVE_REST_MS = 200
+"""A move of a few dozen keys shall take many ticks."""
 WAKE_NS = 30_000
 """From what wakes the reactor to its tick."""
 KEEP_PART = 0.05
@@ -243,7 +245,7 @@ class Machine:
         self.starting = False
         self.clock.stand(still=False)
         self.clock = SimClock(self.events, self.clock.rate_ppm, self.clock.wall_offset_ms)
-        settings = Settings(**{**self.cluster.settings, **self.settings})
+        settings = Settings(**{"move_rest": MOVE_REST_MS, **self.cluster.settings, **self.settings})
         identity = self.disk.identity
         assert identity is not None
         disk = self.disk
