@@ -255,7 +255,7 @@ _LIVE = (
          "where half of the work is on either side, and not at all if most of it is one slot's."),
     _row(RAFT, "move-rest", Int(0, 1000), "60",
          "While a node is busy with clients, it moves the keys of slots a piece at a time: at most one piece (128 KB "
-         "or 250 keys) in so many milliseconds. Less makes moves faster and clients slower; 0: they take all they can."),
+         "or 250 keys) in so many milliseconds. Less makes moves faster and clients slower; 0 is no rest at all."),
     _row(RAFT, "replicas", Int(1, 9), "3",
          "How many nodes of a new cluster with several shards hold each of them, or all where there are fewer; the "
          "same for all nodes of initial-cluster. (A cluster with one shard has it on every node.)",
