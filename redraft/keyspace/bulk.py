@@ -9,11 +9,8 @@ Strings without a deadline, which most keys have, stand in two lists of their ow
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterator
-from itertools import accumulate
-from operator import add
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import msgspec
 
@@ -41,6 +38,16 @@ class Bulk(msgspec.Struct, frozen=True, array_like=True):
     """The other keys."""
     records: list[bytes]
     """The records of `keys` (`values.codec`)."""
+
+    def add(self, key: bytes, value: AnyValue, deadline_ms: int | None) -> int:
+        """Put a key last; how many bytes its value takes here."""
+        if type(value) is bytes and deadline_ms is None:
+            self.string_keys.append(key)
+            self.strings.append(value)
+            return len(value)
+        self.keys.append(key)
+        self.records.append(codec.encode(value, deadline_ms))
+        return len(self.records[-1])
 
     def all_keys(self) -> list[bytes]:
         """The keys of both kinds."""
@@ -125,52 +132,41 @@ def maybe_bulk(database: Database, recipe: Recipe) -> Bulk | None:
 
 
 def gather(database: Database, span: Span) -> Gathered:
-    """The keys of a span, due ones included. O(their number), besides putting one list of places in order."""
-    keys: list[bytes] = []
-    values: list[AnyValue] = []
+    """The keys of a span, due ones included. O(their number), besides putting lists of places in order.
+
+    The span ends by the length of the records, not by `value_bytes`: that is an estimate, which overlooks a long member
+    among short ones, and differs from replica to replica.
+    """
+    bulk = Bulk(span.database, [], [], [], [])
     large: list[bytes] = []
-    room_bytes, next_place = span.most_bytes, span.end
-    for places, found in database.keys_between(span.first, span.end):
-        room_keys = span.most_keys - len(keys) - len(large)
-        found = found[: bisect_left(places, places[min(room_keys, len(places)) - 1] + 1)]
-        held, sizes = _values_of(database, found)
-        if max(sizes) > span.large_bytes:
-            sizes = [-1 if size > span.large_bytes else size for size in sizes]
-        used = list(accumulate(map(add, map(len, found), sizes)))
-        last = min(bisect_left(used, room_bytes), len(found) - 1)
-        count = min(len(found), bisect_left(places, places[last] + 1))  # keys of one place stay together
-        room_bytes -= used[count - 1]
-        if -1 in sizes:
-            large += [found[at] for at in range(count) if sizes[at] < 0]
-            keys += [found[at] for at in range(count) if sizes[at] >= 0]
-            values += [held[at] for at in range(count) if sizes[at] >= 0]
-        else:
-            keys += found[:count]
-            values += held[:count]
-        if count >= room_keys or room_bytes <= 0 or count < len(places):
-            next_place = places[count - 1] + 1
-            break
-    return Gathered(_bulk_of(span.database, keys, values, database.deadlines), large, next_place)
+    room_keys, room_bytes, next_place = span.most_keys, span.most_bytes, span.first
+    for places, keys in database.keys_between(span.first, span.end):
+        some = keys[: max(0, room_keys)]
+        strings, taken = _maybe_strings(database, some, span.large_bytes), 0
+        if strings is not None and (size := sum(map(len, some)) + sum(map(len, strings))) < room_bytes:
+            # The loop below would do the same, a key at a time.
+            bulk.string_keys.extend(some)
+            bulk.strings.extend(strings)
+            taken = len(some)
+            room_keys, room_bytes, next_place = room_keys - taken, room_bytes - size, places[taken - 1] + 1
+        for place, key in zip(places[taken:], keys[taken:], strict=True):
+            if (room_keys <= 0 or room_bytes <= 0) and place >= next_place:  # keys of one place stay together
+                return Gathered(bulk, large, next_place)
+            value = database.peek(key)
+            assert value is not None
+            if value_bytes(value) > span.large_bytes:
+                large.append(key)
+            else:
+                room_bytes -= bulk.add(key, value, database.deadlines.get(key))
+            room_keys, room_bytes, next_place = room_keys - 1, room_bytes - len(key), place + 1
+    return Gathered(bulk, large, span.end)
 
 
-def _values_of(database: Database, keys: list[bytes]) -> tuple[list[AnyValue], list[int]]:
-    """The values of keys that are there, and what each takes."""
+def _maybe_strings(database: Database, keys: list[bytes], most_bytes: int) -> list[bytes] | None:
+    """The values of keys that are there, if all are strings without a deadline, of at most so many bytes each."""
     values = database.peek_all(keys)
-    return values, list(map(len if {*map(type, values)} == {bytes} else value_bytes, values))
-
-
-def _bulk_of(database: bytes, keys: list[bytes], values: list[AnyValue], deadlines: dict[bytes, int]) -> Bulk:
-    if {*map(type, values)} <= {bytes} and deadlines.keys().isdisjoint(keys):
-        return Bulk(database, keys, values, [], [])  # type: ignore[arg-type]
-    bulk = Bulk(database, [], [], [], [])
-    for key, value in zip(keys, values, strict=True):
-        if type(value) is bytes and key not in deadlines:
-            bulk.string_keys.append(key)
-            bulk.strings.append(value)
-        else:
-            bulk.keys.append(key)
-            bulk.records.append(codec.encode(value, deadlines.get(key)))
-    return bulk
+    is_plain = {*map(type, values)} == {bytes} and database.deadlines.keys().isdisjoint(keys)
+    return cast(list[bytes], values) if is_plain and max(map(len, values)) <= most_bytes else None
 
 
 def portions(database: bytes, key: bytes, value: AnyValue, most_members: int, most_bytes: int) -> Iterator[Portion]:

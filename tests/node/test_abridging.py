@@ -257,3 +257,33 @@ def test_an_origin_that_cannot_be_read_cuts_the_link() -> None:
     request = Request(9, 1, 0, 2, command, group=FIRST_SHARD_GROUP, is_internal=True)
     with pytest.raises(FrameError, match="origin"):
         fleet[1].node.incoming.receive_frame(NodeId(2), Frame(requests=[request], is_abridged=True))
+
+
+def test_values_that_are_longer_than_they_seem_do_not_make_a_long_entry(monkeypatch: pytest.MonkeyPatch) -> None:
+    """What a collection takes is estimated from some of its members."""
+    monkeypatch.setattr(move_parts, "PART_KEYS", 250)
+    monkeypatch.setattr(move_parts, "PART_BYTES", 20_000)
+    fleet, long_bytes = fleet_of_four(), 50_000
+    fields = " ".join(f"f{number} {'x' * long_bytes if number == 1 else 'y'}" for number in range(40))
+    say(fleet, fleet[2].connect(), *[f"HSET {key} {fields}" for key in KEYS[:12]])
+    move(fleet)
+    finish_moves(fleet)
+    assert say(fleet, fleet[1].connect(), *[f"HSTRLEN {key} f1" for key in KEYS[:12]]) == [long_bytes] * 12
+    longest = max(len(each.data) for each in log_of(fleet, 1))
+    assert long_bytes < longest < move_parts.QUIET_FACTOR * move_parts.PART_BYTES + long_bytes
+
+
+def test_a_node_that_has_read_the_source_from_its_image_misses_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Values that have grown take more memory than the same values that were read at once."""
+    monkeypatch.setattr(move_parts, "PART_KEYS", 250)
+    fleet = fleet_of_four()
+    say(fleet, fleet[2].connect(), *[f"SADD {key} m{number}" for key in KEYS for number in range(10)])
+    fleet.pass_time(RAFT_TICK_MS)
+    fleet[3].node.sides[1].flusher.run_to_end()
+    fleet.kill(3)
+    fleet.start(3)
+    fleet.pass_time(5 * RAFT_TICK_MS)
+    move(fleet)
+    finish_moves(fleet)
+    assert [world.node.abridging.misses for world in fleet.worlds.values()] == [0] * 3
+    assert say(fleet, fleet[1].connect(), *[f"SCARD {key}" for key in KEYS]) == [10] * len(KEYS)
