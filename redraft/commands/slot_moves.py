@@ -138,7 +138,7 @@ def bring(context: Context, argv: list[bytes]) -> Reply:
 )  # fmt: skip
 def bring_bulk(context: Context, argv: list[bytes]) -> Reply:
     bring(context, argv[:6])
-    if not any(argv[7:]):
+    if not any(argv[7:]):  # the argument is empty after a miss, and `redraft repair` leaves it out
         return MISSED
     brought = context.keyspace.at_hand.take(argv[6], argv[7])
     if brought.strings:

@@ -2,7 +2,7 @@
 
 Theory. A split, or a merge, brings keys from one shard to another on the same nodes. The command that carries them
 (REDRAFT BULK) names its *origin* before them: the source shard, the recipe (`keyspace.bulk`) and a SHA-256 of the
-bytes. So whoever sends the command to a node that holds the source leaves the keys out. That node makes them of its own
+bytes. Whoever sends the command to a node that holds the source leaves the keys out. That node reads them from its own
 replica, and if the digest is right it has the very bytes that were left out. Only then do Raft, or the guests, see the
 command. So every log has all of it, as if it had been sent: a restart, a backup or a replica that comes later needs
 nothing of the source.
@@ -91,7 +91,7 @@ class Abridging:
     def __init__(self, node: Host) -> None:
         self._node = node
         self._sent: dict[tuple[NodeId, int], tuple[Term, Index]] = {}
-        """The last abridged entry that each node was sent of a shard."""
+        """The last abridged entry that was sent, by receiver and shard."""
         self.spared_bytes = 0
         """What was left out of frames."""
         self.misses = 0
@@ -161,12 +161,14 @@ class Abridging:
             entries.append(structs.replace(entry, data=data))
         yield structs.replace(message, entries=entries)
         if len(entries) < len(message.entries):
-            # The leader would ask this with its next heartbeat: whether all that it has sent has arrived.
+            # Raft refuses an empty Append that follows entries which it lacks. So the leader sends those again at once,
+            # and not only after its next heartbeat.
             last = message.entries[-1]
             yield structs.replace(message, prev_index=last.index, prev_term=last.term, entries=[])
 
     def _restore_request(self, request: Request) -> Request:
-        return structs.replace(request, commands=self._maybe_whole(request.commands, 0) or request.commands + _NO_KEYS)
+        whole = self._maybe_whole(request.commands, 0)
+        return structs.replace(request, commands=request.commands + _NO_KEYS if whole is None else whole)
 
     def _maybe_whole(self, data: bytes, start: int) -> bytes | None:
         """Some bytes as they were before `_abridge`; None at a miss."""

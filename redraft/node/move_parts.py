@@ -1,8 +1,8 @@
 """What a move brings: keys with their records, so many at a time that each end works for a millisecond or a few.
 
 First all keys go, in the order of their places (`Copy`); then those that have changed behind the copy (`parts`). A
-large value goes in portions, each of them a record of its own; a receipt goes whole. If it changes meanwhile, what is
-left of it does not go: whoever watches the keys (`node.move_carrier`) brings it anew.
+large value goes in portions, each of them a record of its own; a receipt goes whole. If a value changes between two
+portions, the rest of it does not go: whoever watches the keys (`node.move_carrier`) brings it anew.
 """
 
 from __future__ import annotations
@@ -36,7 +36,8 @@ class Copy:
         self, keyspace: Keyspace, slots: SlotRanges, changed: Collection[Place], *, divides: bool,
         is_quiet: Callable[[], bool],
     ) -> None:  # fmt: skip
-        """`changed` are the places that are to be brought anew. `divides`: the other shard knows portions."""
+        """`slots` must be in ascending order, since one cursor goes through all of them. `changed` are the keys that
+        are to be brought anew. `divides`: the other shard knows portions."""
         self._ranges = [(first << CRC_BITS, last + 1 << CRC_BITS) for first, last in slots]
         self._changed, self._divides, self._is_quiet = changed, divides, is_quiet
         numbered = keyspace.by_word().items()
