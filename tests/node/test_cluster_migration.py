@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from typing import Any, cast
+from unittest import mock
 
 import pytest
 
-from redraft.cluster.slot_moves import MoveSlots
+from redraft.cluster.slot_moves import MoveSlots, SplitShard
 from redraft.ids import GroupId
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
@@ -106,3 +107,22 @@ def test_an_empty_id_is_that_of_no_task(fleet: Fleet) -> None:
     client = fleet[1].connect()
     assert client("CLUSTER", "MIGRATION", "STATUS", "ID", "") == []
     assert client("CLUSTER", "MIGRATION", "CANCEL", "ID", "") == 0
+
+
+def test_slots_that_are_partly_on_their_way_already_are_a_task_of_the_rest(fleet: Fleet) -> None:
+    first = ask(fleet, 1, "IMPORT 5000 5001")
+    assert ask(fleet, 1, "IMPORT 5000 5001") == first
+    second = ask(fleet, 1, "IMPORT 5000 5003")
+    assert [task["slots"] for task in tasks(fleet, 1, f"ID {second.decode()}")] == [b"5002-5003"]
+    assert ask(fleet, 1, "IMPORT 5001 5002") == second, "the one that ends last"
+
+
+def test_a_task_is_told_while_its_new_shard_is_not_made_here_yet(fleet: Fleet) -> None:
+    config = fleet[3].node.config
+    config.tables.append(config.table.after(SplitShard(GroupId(1), (((0, 99),),), 0)))
+    client = fleet[3].connect()
+    client.ask("CLUSTER MIGRATION STATUS ALL")
+    with mock.patch.object(fleet[3], "_check"):
+        fleet[3].tick()
+    ((task,),) = client.replies()
+    assert task[task.index(b"slots") + 1] == b"0-99"

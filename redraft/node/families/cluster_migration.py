@@ -15,17 +15,19 @@ from redraft.cluster.slot_moves import CancelMove, EndMove, MoveSlots, SlotMove
 from redraft.commands import errors, parse
 from redraft.commands.table import command
 from redraft.errors import CommandError
-from redraft.ids import SLOT_COUNT
+from redraft.ids import NO_NODE, SLOT_COUNT, GroupId
 from redraft.levels import MOVES
 from redraft.node.families.cluster_compat import name_of
 from redraft.node.session_context import SessionContext
 from redraft.node.side import Side
 from redraft.node.slot_map import place_of
 from redraft.resp.reply import Map
+from redraft.shard.shard import Shard
 from redraft.slots import in_ranges, ranges_of
 
 _NAME = "cluster|migration"
 _BAD_SLOT = "ERR Invalid or out of range slot"
+_OWNS_ALREADY = "ERR this node is already the owner of the slot range"
 _UNKNOWN = -1
 """A time that is not known."""
 
@@ -87,16 +89,16 @@ def _import(context: SessionContext, words: list[bytes]) -> Any:
         raise CommandError("ERR this node leads no shard: ask one that does, or say REDRAFT MOVE")
     sources = {group for group, shard in node.config.table.shards.items() if slots & in_ranges(shard.slots)}
     if sources == {to}:
-        raise CommandError("ERR this node is already the owner of the slot range")
+        raise CommandError(_OWNS_ALREADY)
     if len(sources) > 1:
         raise CommandError("ERR slots belong to different shards: ask for those of one at a time, or say REDRAFT MOVE")
 
-    def task_id() -> bytes:
+    def task_id() -> bytes | CommandError:
+        """If some of the slots were on their way already, several moves bring them: the last one stands for all."""
         table = node.config.table
         moves = {each.end.move: each.move for each in table.ended} | table.moves
-        return _task_id(
-            node, max(number for number, move in moves.items() if move.to == to and slots <= in_ranges(move.slots))
-        )
+        numbers = [number for number, move in moves.items() if move.to == to and slots & in_ranges(move.slots)]
+        return _task_id(node, max(numbers)) if numbers else CommandError(_OWNS_ALREADY)
 
     return node.membership.change_moves(context.session, MoveSlots(ranges_of(slots), to), task_id)
 
@@ -105,15 +107,21 @@ def _task_id(node: Side, number: int) -> bytes:
     return hashlib.sha1(f"{node.cluster.id} move {number}".encode()).hexdigest().encode()
 
 
+def _maybe_shard(node: Side, group: GroupId) -> Shard | None:
+    """None for a new shard that this node has not made yet."""
+    return node.sides[place_of(group)].shard if place_of(group) < len(node.sides) else None
+
+
 def _status(node: Side, number: int, move: SlotMove, end: EndMove | None) -> Map:
     """A task, under way or over, in Redis's fields."""
-    source, to = (node.sides[place_of(group)].shard for group in (move.source, move.to))
+    source, to = (_maybe_shard(node, group) for group in (move.source, move.to))
+    source_leader, to_leader = (NO_NODE if shard is None else shard.raft.leader_id for shard in (source, to))
     progress = node.whole.moving.progress.get(number)
     if end is not None:
         state = b"completed" if end.is_done else b"canceled"
         figures = end.attempts - 1, end.began_ms, end.began_ms, end.ended_ms, end.pause_us // 1000
     else:
-        ownership = source.keyspace.ownership if source.is_held else None
+        ownership = source.keyspace.ownership if source is not None and source.is_held else None
         state = b"handoff" if ownership is not None and number in ownership.leaving else b"accumulate-buffer"
         began_ms = _UNKNOWN if progress is None else progress.began_ms
         figures = 0 if progress is None else max(0, progress.attempts - 1), began_ms, began_ms, _UNKNOWN, 0
@@ -122,9 +130,9 @@ def _status(node: Side, number: int, move: SlotMove, end: EndMove | None) -> Map
         [
             (b"id", _task_id(node, number)),
             (b"slots", " ".join(f"{first}-{last}" for first, last in move.slots).encode()),
-            (b"source", name_of(node, source.raft.leader_id)),
-            (b"dest", name_of(node, to.raft.leader_id)),
-            (b"operation", b"migrate" if source.raft.leader is not None else b"import"),
+            (b"source", name_of(node, source_leader)),
+            (b"dest", name_of(node, to_leader)),
+            (b"operation", b"migrate" if source_leader == node.id else b"import"),
             (b"state", state),
             (b"last_error", b"" if progress is None else progress.problem.encode()),
             *zip(names, figures, strict=True),
