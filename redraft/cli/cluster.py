@@ -35,6 +35,7 @@ from redraft.cli.client import (
 from redraft.cli.moving import differences, in_words, promote, rebalance_replicas, replicas, take_out
 from redraft.cli.parser import Parser
 from redraft.cli.slot_moves import (
+    MEASURES,
     all_done,
     cancel,
     ended_in_words,
@@ -138,8 +139,8 @@ def run(name: str, words: list[str]) -> int:
         parser.add_argument("--dry-run", action="store_true", help="only tell what would be moved")
         parser.add_argument("--only", choices=("replicas", "slots"), help="leave the other as it is")
         parser.add_argument(
-            "--by", choices=("keys", "slots"), default="keys",
-            help="what all shards shall have as many of; where there are few keys, it is slots anyway",
+            "--by", choices=MEASURES, default="keys",
+            help="what all shards shall have as much of (default: keys, or slots where there are few keys)",
         )  # fmt: skip
     elif name == "table":
         parser.add_argument("version", type=int, nargs="?", help="not the newest, but this one")
@@ -172,12 +173,13 @@ def run(name: str, words: list[str]) -> int:
         print(json.dumps(answer))
     elif name in ("members", "shards"):
         _print_table(answer)
-    elif name == "moves" or (name == "move" and options.no_wait):
-        _print_table(for_people(answer))
+    elif name == "moves" or (name == "move" and options.no_wait and answer):
+        _print_table(for_people(answer, with_bars=sys.stdout.isatty()))
     elif name == "diff":
         print("\n".join(answer) or "nothing has changed")
     elif name in ("move", "split", "merge"):
-        print("\n".join(map(ended_in_words, answer)) or f"shard {options.shard} has these slots already")
+        already = "is divided there already" if name == "split" else "has these slots already"
+        print("\n".join(map(ended_in_words, answer)) or f"shard {options.shard} {already}")
     elif name == "cancel":
         print(f"move {options.move} was cancelled: the slots {answer['slots']} are where they were")
     elif name == "rebalance":
@@ -212,6 +214,7 @@ def _look(name: str, node: NodeClient, options: argparse.Namespace, tls: Tls | N
         seen = _survey(node, tls)
         here = {key: seen.here[key] for key in SHOWN_OF_ASKED}
         forgotten = seen.here.get("forgotten", "")
+        here |= {key: seen.here.get(key, 0) for key in ("moves", "last-move-pause-us")}
         return here | {"forgotten": forgotten, "nodes": seen.nodes, "health": seen.state, "wrong": seen.wrong}
     if name == "shards":
         return maps(node("REDRAFT", "SHARDS"))
@@ -242,7 +245,7 @@ def _change(name: str, node: AnyNode, again: Reacher, options: argparse.Namespac
         if options.only != "slots":
             answer["replicas"] = rebalance_replicas(node, partial(AnyNode, again), dry_run=options.dry_run)
         if options.only != "replicas":
-            answer["slots"] = rebalance_slots(node, by_slots=options.by == "slots", dry_run=options.dry_run)
+            answer["slots"] = rebalance_slots(node, options.by, again, dry_run=options.dry_run)
         return answer
     if name == "balance-leaders":
         node("REDRAFT", "BALANCE-LEADERS")
@@ -310,6 +313,9 @@ def _print_status(answer: dict[str, Any]) -> None:
     print(", ".join(f"{key} {answer[key]}" for key in SHOWN_OF_ASKED))
     if answer["forgotten"]:
         print(f"forgotten: {answer['forgotten']}")
+    if answer["moves"] or answer["last-move-pause-us"]:
+        pause = f"{answer['last-move-pause-us'] / 1000:.1f} ms"
+        print(f"moves of slots: {answer['moves']} under way; in the last one commands waited {pause}")
     _print_table(answer["nodes"])
     print(answer["health"] + (":" if answer["wrong"] else ""))
     for sentence in answer["wrong"]:

@@ -13,17 +13,18 @@ from typing import Any
 
 from redraft.cli.client import NO_ANSWER, Asked, RefusedError, maps, pairs
 from redraft.cli.progress import ProgressLine, bar
+from redraft.cli.slot_weights import NEAR_LOAD, Reach, load_by_slot, told_by_slot
 from redraft.cluster.even_slots import SlotPlan, plan
 from redraft.cluster.slot_moves import HAVE_BEGUN
 from redraft.cluster.words import slots_in_words
 from redraft.errors import UserError
-from redraft.ids import SLOT_COUNT, GroupId
+from redraft.ids import GroupId
 from redraft.slots import SlotRanges, in_ranges, ranges_of
 
 LOOK_SECONDS = 0.2
 OVER = ("done", "cancelled")
-SLOTS_AT_ONCE = 512
-"""So many slots' keys are counted at a time: that takes a leader few milliseconds for each million of its keys."""
+MEASURES = ("keys", "bytes", "load", "slots")
+"""What `rebalance` can even out."""
 NO_LEADER = ("CLUSTERDOWN", "UNKNOWN")
 """The error codes of a cluster that has no leader for the moment."""
 
@@ -36,9 +37,14 @@ def moves(node: Asked) -> list[dict[str, Any]]:
 def move(node: Asked, slots: str, shard: int, *, waits: bool) -> list[dict[str, Any]]:
     """Move slots to a shard, and return the moves: none if the shard owns the slots already. Raises UserError."""
     numbers = node("REDRAFT", "MOVE", slots, str(shard))
-    if not waits:
-        return [each for each in moves(node) if each["id"] in numbers]
-    return all_done(wait(node, numbers))
+    if waits:
+        return all_done(wait(node, numbers))
+    while True:  # the leader of a source may hear of its move later than the node that was asked
+        under_way = {*pairs(node("REDRAFT", "TABLE"))["moves"]}.intersection(numbers)
+        found = [each for each in moves(node) if each["id"] in numbers]
+        if under_way <= {each["id"] for each in found}:
+            return found
+        time.sleep(LOOK_SECONDS)
 
 
 def split(node: Asked, shard: int, *how: str) -> list[dict[str, Any]]:
@@ -165,15 +171,17 @@ def size(count: int) -> str:
     return f"{count} B"
 
 
-def for_people(found: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Moves as rows of a table."""
+def for_people(found: list[dict[str, Any]], *, with_bars: bool = False) -> list[dict[str, Any]]:
+    """Moves as rows of a table. The gap is how many keys have changed since they were copied."""
     return [
         {
             **{name: each[name] for name in ("id", "slots", "from", "to", "state")},
-            "done": f"{each['percent']} %",
+            "done": (f"{bar(each['percent'])} " if with_bars else "") + f"{each['percent']} %",
             "keys": each["keys"],
             "size": size(each["bytes"]),
             "rate": rate(each) if each["bytes"] else "",
+            "gap": each.get("gap") or "",
+            "left": "" if (left := seconds_left(each)) is None else f"{left:.0f} s",
             "pause": f"{each['pause-us'] / 1000:.1f} ms" if each["pause-us"] else "",
             "attempts": each["attempts"],
             "problem": each["problem"],
@@ -185,9 +193,9 @@ def for_people(found: list[dict[str, Any]]) -> list[dict[str, Any]]:
 # Rebalancing.
 
 
-def plan_slots(node: Asked, *, by_slots: bool) -> list[SlotPlan]:
-    """What is to be moved so that all shards have about as many keys, or slots. What is on its way already counts as if
-    it were there."""
+def plan_slots(node: Asked, by: str, reach: Reach) -> list[SlotPlan]:
+    """What is to be moved so that all shards have about as much of one of `MEASURES`. What is on its way already counts
+    as if it were there. Raises UserError."""
     shards = maps(pairs(node("REDRAFT", "TABLE"))["shards"])
     owned = {GroupId(each["id"]): read_ranges(each["slots"]) for each in shards}
     owned = {group: slots for group, slots in owned.items() if slots}  # a shard that was merged into another has none
@@ -198,11 +206,14 @@ def plan_slots(node: Asked, *, by_slots: bool) -> list[SlotPlan]:
             moved = in_ranges(read_ranges([each["slots"].encode()]))
             owned[each["from"]] = ranges_of(in_ranges(owned[each["from"]]) - moved)
             owned[each["to"]] = ranges_of(in_ranges(owned.get(each["to"], ())) | moved)
-    keys: dict[int, int] = {}
-    for first in range(0, 0 if by_slots else SLOT_COUNT, SLOTS_AT_ONCE):
-        counts = iter(node("REDRAFT", "SLOT-KEYS", str(first), str(first + SLOTS_AT_ONCE - 1)))
-        keys |= dict(zip(counts, counts, strict=True))
-    return plan(owned, keys, by_slots=by_slots)
+    if by == "slots":
+        return plan(owned, {}, by_slots=True)
+    if by == "load":
+        weights = load_by_slot(node, reach)
+        return plan(owned, told_by_slot(node, "SLOT-KEYS"), weights=weights, within=NEAR_LOAD)
+    return plan(
+        owned, told_by_slot(node, "SLOT-KEYS"), weights=told_by_slot(node, "SLOT-BYTES") if by == "bytes" else None
+    )
 
 
 def read_ranges(words: list[bytes]) -> SlotRanges:
@@ -211,12 +222,12 @@ def read_ranges(words: list[bytes]) -> SlotRanges:
     return ranges_of(slot for first, _, last in parts for slot in range(int(first), int(last or first) + 1))
 
 
-def rebalance_slots(node: Asked, *, by_slots: bool, dry_run: bool) -> list[dict[str, Any]]:
-    """Move slots until all shards have about equally many keys. The planned steps are printed first, and returned.
-    Raises UserError."""
+def rebalance_slots(node: Asked, by: str, reach: Reach, *, dry_run: bool) -> list[dict[str, Any]]:
+    """Move slots until all shards have about as much of one of `MEASURES`. The planned steps are printed first, and
+    returned. Raises UserError."""
     steps: list[dict[str, Any]] = [
         {"slots": slots_in_words(step.slots), "from": step.source, "to": step.to, "keys": step.keys}
-        for step in plan_slots(node, by_slots=by_slots)
+        for step in plan_slots(node, by, reach)
     ]
     if dry_run:
         return steps

@@ -1,4 +1,5 @@
-"""Which slots shall go from which shard to which, so that all shards have about as many keys: a pure function.
+"""Which slots shall go from which shard to which, so that all shards have about as many keys, or as much of
+something else that slots are weighed by: a pure function.
 
 The goals, in order of priority:
 
@@ -30,19 +31,27 @@ class SlotPlan(NamedTuple):
     keys: int
 
 
-def plan(owned: Mapping[GroupId, SlotRanges], keys: Mapping[int, int], *, by_slots: bool = False) -> list[SlotPlan]:
-    """What to move, given the slots of each shard and the keys of each slot that has any. O(slots · shards).
+def plan(
+    owned: Mapping[GroupId, SlotRanges],
+    keys: Mapping[int, int],
+    *,
+    by_slots: bool = False,
+    weights: Mapping[int, int] | None = None,
+    within: float = NEAR,
+) -> list[SlotPlan]:
+    """What to move, given the slots of each shard and the keys of each slot that has any. With `weights`, these are
+    evened out instead of keys. A shard may miss its share by the fraction `within`. O(slots · shards).
 
     >>> plan({GroupId(1): ((0, 99),), GroupId(2): ()}, {}, by_slots=True)
     [SlotPlan(slots=((50, 99),), source=1, to=2, keys=0)]
     """
-    by_slots = by_slots or sum(keys.values()) < SLOT_COUNT
     slots = {group: sorted(in_ranges(ranges)) for group, ranges in owned.items()}
-    weights = dict.fromkeys(range(SLOT_COUNT), 1) if by_slots else keys
+    if weights is None:
+        weights = dict.fromkeys(range(SLOT_COUNT), 1) if by_slots or sum(keys.values()) < SLOT_COUNT else keys
     loads = {group: sum(weights.get(slot, 0) for slot in each) for group, each in slots.items()}
     while loads:
         share = sum(loads.values()) / len(loads)
-        near = max(NEAR * share, 1)
+        near = max(within * share, 1)
         source = max(loads, key=lambda group: (loads[group], -group))
         to = min(loads, key=lambda group: (loads[group], group))
         if loads[source] <= share + near and loads[to] >= share - near:

@@ -318,6 +318,14 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
             split = split._move(MoveSlots(slots, to))
         return structs.replace(split, version=self.version + 1)
 
+    def pauses_us(self) -> list[int]:
+        """How long clients have waited in each of the last moves that were done, the newest last."""
+        return [each.end.pause_us for each in self.ended if each.end.is_done]
+
+    def last_pause_us(self) -> int:
+        """How long clients have waited in the last move that was done; 0 if there is none."""
+        return next(reversed(self.pauses_us()), 0)
+
     def _under_way(self, number: int) -> SlotMove:
         if number not in self.moves:
             is_over = 0 < number <= self.last_move

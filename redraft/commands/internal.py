@@ -49,6 +49,7 @@ USAGES = {
     "REPLACE": "<old-node-id> <new-node-id>",
     "REPLICAS": "<shard-id> <node-id> [<node-id> ...]",
     "SHARDS": "",
+    "SLOT-BYTES": "<first-slot> <last-slot>",
     "SLOT-KEYS": "<first-slot> <last-slot>",
     "SPLIT": "<shard-id> [AT <slot>|INTO <parts>]",
     "STATUS": "",

@@ -69,6 +69,10 @@ def raft(node: Host) -> dict[str, Any]:
 def shards(node: Host) -> dict[str, Any]:
     """The shards that this node has."""
     lines: dict[str, Any] = {"shards": len(node.sides), "shards_at_rest": len(node.sides) - len(node.awake)}
+    table = node.config.table
+    lines["slot_moves"] = len(table.moves)
+    lines["slot_move_last_pause_usec"] = table.last_pause_us()
+    lines["slot_move_longest_pause_usec"] = max(table.pauses_us(), default=0)
     for side, slots in zip(node.sides, node.slot_map.ranges(), strict=True):
         statistics = side.shard.statistics()
         fields = ",".join(f"{name}={value}" for name, value in statistics.items() if name != "group")

@@ -100,7 +100,7 @@ def _fsync_durations(node: Host) -> Samples:
 
 
 def _last_pause_seconds(node: Host) -> float:
-    return next((each.end.pause_us / 1e6 for each in reversed(node.config.table.ended) if each.end.is_done), 0.0)
+    return node.config.table.last_pause_us() / 1e6
 
 
 NODE_METRICS: tuple[tuple[Metric, Callable[[Host], Samples]], ...] = (

@@ -33,7 +33,7 @@ that hold both shards are spared the keys (`abridging`).
 from __future__ import annotations
 
 import logging
-from collections.abc import Generator, Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence, Sized
 from typing import TYPE_CHECKING, Protocol
 
 from redraft.cluster.slot_moves import EndMove, SlotMove
@@ -107,7 +107,7 @@ class Progress:
     """How far a move is."""
 
     __slots__ = (
-        "attempts", "began_ms", "haste", "is_stuck", "keys", "pause_us", "percent", "phase", "problem",
+        "attempts", "began_ms", "changed", "haste", "is_stuck", "keys", "pause_us", "percent", "phase", "problem",
         "size_bytes", "started_ns",
     )  # fmt: skip
 
@@ -125,7 +125,9 @@ class Progress:
         """How many keys were copied; a key that changed and was copied again counts twice."""
         self.size_bytes = 0
         self.pause_us = 0
-        """How long commands for the slots have waited."""
+        """How long commands for the slots have waited; the longest time, if there were several."""
+        self.changed: Sized = ()
+        """The keys that have changed since they were copied."""
         self.is_stuck = False
         """Whether the last attempt has failed for a reason that lasts."""
         self.problem = ""
@@ -143,6 +145,7 @@ class Carrier:
         self._slots = in_ranges(move.slots)
         self._changed: dict[tuple[bytes, bytes], None] = {}
         """Keys that were changed since they were brought: database and name, in order."""
+        progress.changed = self._changed
         self._copy: Copy | None = None
         self._misses = 0
         """How many bulks in a row have come without their keys (`abridging`)."""
@@ -343,7 +346,7 @@ class Carrier:
         expect(answer)
         self._node.slot_map.done.add(self._number)
         self._node.follow_slots()
-        self.progress.pause_us = (self._node.clock.monotonic_ns() - closed_ns) // 1000
+        self.progress.pause_us = max(self.progress.pause_us, (self._node.clock.monotonic_ns() - closed_ns) // 1000)
         yield from self._give()
 
     def _give(self) -> Steps:

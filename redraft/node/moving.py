@@ -15,11 +15,12 @@ from redraft.cluster.slot_moves import Moves, active
 from redraft.commands.slot_moves import MORE, pack_slots
 from redraft.ids import GroupId
 from redraft.node.abridging import PREPARED_KEYS
+from redraft.node.long_pauses import LongPauses
 from redraft.node.move_carrier import FOR_GOOD, Carrier, Host, Progress, is_sealed
 from redraft.node.move_pace import FULL_HASTE, MovePace
 from redraft.node.move_parts import QUIET_FACTOR
 from redraft.node.slot_map import place_of
-from redraft.node.talks import Said, Steps, Talk, leads
+from redraft.node.talks import Said, Side, Steps, Talk, leads
 from redraft.resp.encoder import encode
 
 if TYPE_CHECKING:
@@ -47,6 +48,7 @@ class Moving:
         """Raft ticks until the next attempt of a move."""
         self._clearing: dict[GroupId, Talk] = {}
         self._pace = MovePace(node.settings)
+        self._pauses = LongPauses()
         self._stepped_ms = -1
         """The start of the last tick that worked on moves."""
         self.is_held_up = False
@@ -89,6 +91,7 @@ class Moving:
             del self.progress[number]
             self._rest.pop(number, None)
         if table.moves or self._clearing:
+            self._pauses.keep(table.moves)
             self._pace.look(sum([side.shard.executor.commands for side in node.sides]), node.steady_ms)
         unprepared = self._prepare(table.moves)
         for number in active(table.moves) if table.moves else ():
@@ -98,6 +101,7 @@ class Moving:
             side = node.sides[place_of(move.source)]
             if side.shard.raft.leader is not None:
                 side.stir()  # a shard that rests does not know whether it serves
+            pause_us = self._pauses.look(number, node.clock.monotonic_ns(), is_sealed=self._is_shut(side, number))
             most = PAUSE_TICKS if move.is_cancelled else STUCK_TICKS
             self._rest[number] = max(0, min(self._rest.get(number, 0), most) - 1)
             if number in self._talks or not side.serves or (self._rest[number] and not is_sealed(side, number)):
@@ -105,10 +109,17 @@ class Moving:
             progress = self.progress.get(number)
             if progress is None:
                 progress = self.progress[number] = Progress(node.clock.monotonic_ns(), side.clocks.now_ms())
+            progress.pause_us = max(progress.pause_us, pause_us)
             carrier = Carrier(node, number, move, progress, self._pace)
             self._talks[number] = Talk(node, carrier.steps(), carrier.term)
         self._clear()
         self.step()
+
+    def _is_shut(self, side: Side, number: int) -> bool:
+        """Whether commands for the slots of a move wait, as far as a replica of its source knows."""
+        ownership = side.shard.keyspace.ownership
+        leaving = None if ownership is None else ownership.leaving.get(number)
+        return leaving is not None and not leaving.is_given and number not in self._node.slot_map.done
 
     def _prepare(self, moves: Moves) -> set[GroupId]:
         """Index by slot some keys of each local shard whose slots move. Returns the shards that are not finished

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, cast
 
 import pytest
 
-from redraft.cli import slot_moves
-from redraft.cli.client import NO_ANSWER, NodeClient, RefusedError
+from redraft.cli import slot_moves, slot_weights
+from redraft.cli.client import NO_ANSWER, Asked, NodeClient, RefusedError
 from redraft.cli.slot_moves import cancel, ended_in_words, for_people, in_a_line, move, rebalance_slots, size
 from redraft.errors import UserError
 
@@ -37,20 +39,35 @@ class Cluster:
         self.refusals: dict[str, RefusedError] = {}
         self.asked: list[str] = []
         self.keys: dict[int, int] = {}
+        self.sizes: dict[int, int] = {}
+        self.spent_us: dict[str, list[dict[int, int]]] = {}
+        """For the address of each node, the time that it has spent by slot at each look; none if it does not count."""
+
+    @contextmanager
+    def reach(self, address: str) -> Iterator[Asked]:
+        def answer(*words: str) -> Any:
+            assert words == ("CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "16383")
+            if not self.spent_us[address]:
+                return [[0, flat({"key-count": 0})]]
+            return [[slot, flat({"cpu-usec": spent})] for slot, spent in self.spent_us[address].pop(0).items()]
+
+        yield cast(Asked, answer)
 
     def __call__(self, *words: str) -> Any:
         assert words[0] == "REDRAFT"
         if words[1] == "TABLE":
             shards = [flat({"id": group, "slots": slots}) for group, slots in self.slots.items()]
-            return flat({"shards": shards, "moves": self.states[0][0]})
+            nodes = [flat({"address": address}) for address in self.spent_us]
+            return flat({"nodes": nodes, "shards": shards, "moves": self.states[0][0]})
         if words[1] == "MOVES":
             found = self.states.pop(0)[1] if len(self.states) > 1 else self.states[0][1]
             if isinstance(found, UserError):
                 raise found
             return [flat(each) for each in found]
-        if words[1] == "SLOT-KEYS":
+        if words[1] in ("SLOT-KEYS", "SLOT-BYTES"):
+            told = self.keys if words[1] == "SLOT-KEYS" else self.sizes
             first, last = map(int, words[2:])
-            return [part for pair in self.keys.items() if first <= pair[0] <= last for part in pair]
+            return [part for pair in told.items() if first <= pair[0] <= last for part in pair]
         self.asked.append(" ".join(words[1:]))
         if words[1] in self.refusals:
             raise self.refusals[words[1]]
@@ -60,6 +77,7 @@ class Cluster:
 @pytest.fixture(autouse=True)
 def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slot_moves, "LOOK_SECONDS", 0)
+    monkeypatch.setattr(slot_weights, "LOAD_SECONDS", 0)
 
 
 def test_a_move_is_waited_for_also_while_its_leader_has_not_heard_of_it_or_is_gone() -> None:
@@ -81,6 +99,11 @@ def test_who_loses_the_node_that_was_asked_is_told_that_the_move_goes_on() -> No
 def test_who_does_not_wait_is_told_the_moves() -> None:
     cluster = Cluster(([3], [row(2, "done"), row(3, "copies")]))
     assert move(cast(NodeClient, cluster), "0-4095", 2, waits=False) == [row(3, "copies")]
+
+
+def test_who_does_not_wait_is_told_a_move_that_its_leader_hears_of_late() -> None:
+    cluster = Cluster(([3], []), ([3], [row(3, "waits")]))
+    assert move(cast(NodeClient, cluster), "0-4095", 2, waits=False) == [row(3, "waits")]
 
 
 def test_slots_that_are_the_shards_already_are_no_move() -> None:
@@ -110,38 +133,69 @@ def test_a_rebalance_tells_what_it_moves_and_moves_it(capsys: pytest.CaptureFixt
     cluster = Cluster(([1], []), ([1], []), ([], [row(1, "done")]))
     cluster.keys = dict.fromkeys(range(8192), 4)
     planned = [{"slots": "4096-8191", "from": 1, "to": 2, "keys": 4 * 4096}]
-    assert rebalance_slots(cast(NodeClient, cluster), by_slots=False, dry_run=True) == planned
+    assert rebalance_slots(cast(NodeClient, cluster), "keys", cluster.reach, dry_run=True) == planned
     assert cluster.asked == []
     assert capsys.readouterr() == ("", ""), "the plan is the answer"
-    assert rebalance_slots(cast(NodeClient, cluster), by_slots=False, dry_run=False) == planned
+    assert rebalance_slots(cast(NodeClient, cluster), "keys", cluster.reach, dry_run=False) == planned
     assert capsys.readouterr().err.startswith("slots 4096-8191: from shard 1 to 2, 16384 keys\n")
     assert cluster.asked == ["MOVE 4096-8191 2"]
-    assert rebalance_slots(cast(NodeClient, cluster), by_slots=True, dry_run=False) == []
+    assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=False) == []
+
+
+def test_shards_with_as_many_keys_are_evened_out_by_what_these_take() -> None:
+    cluster = Cluster(([], []))
+    cluster.keys = dict.fromkeys(range(16384), 2)
+    cluster.sizes = {slot: 3000 if slot < 8192 else 1000 for slot in range(16384)}
+    assert rebalance_slots(cast(NodeClient, cluster), "keys", cluster.reach, dry_run=True) == []
+    planned = [{"slots": "5461-8191", "from": 1, "to": 2, "keys": 2 * 2731}]
+    assert rebalance_slots(cast(NodeClient, cluster), "bytes", cluster.reach, dry_run=True) == planned
+
+
+def test_load_is_what_all_nodes_spend_now_and_not_what_they_have_spent_before() -> None:
+    cluster = Cluster(([], []))
+    long_ago = dict.fromkeys(range(8192, 16384), 10**6)
+    cluster.spent_us = {
+        "a:1": [long_ago, long_ago | dict.fromkeys(range(100), 1000)],
+        "b:1": [{}, dict.fromkeys(range(100, 200), 1000)],
+    }
+    (step,) = rebalance_slots(cast(NodeClient, cluster), "load", cluster.reach, dry_run=True)
+    assert (step["slots"], step["to"]) == ("100-8191", 2)
+
+
+def test_nothing_is_moved_by_a_load_that_is_too_small_or_not_counted() -> None:
+    cluster = Cluster(([], []))
+    cluster.spent_us = {"a:1": [{}, dict.fromkeys(range(100), 10)]}
+    with pytest.raises(UserError, match="too little to go by"):
+        rebalance_slots(cast(NodeClient, cluster), "load", cluster.reach, dry_run=False)
+    with pytest.raises(UserError, match=r"a:1 does not count .* cluster-slot-stats-enabled yes"):
+        rebalance_slots(cast(NodeClient, cluster), "load", cluster.reach, dry_run=False)
+    assert cluster.asked == []
 
 
 def test_where_nothing_is_to_be_moved_no_leader_is_waited_for() -> None:
     cluster = Cluster(([], RefusedError("redraft: ERR there is none")), slots={1: [b"0-16383"]})
-    assert rebalance_slots(cast(NodeClient, cluster), by_slots=False, dry_run=True) == []
+    assert rebalance_slots(cast(NodeClient, cluster), "keys", cluster.reach, dry_run=True) == []
 
 
 def test_what_is_on_its_way_is_planned_as_if_it_were_there() -> None:
     cluster = Cluster(([1], [row(1, "copies")]), slots={1: [b"0-12287"], 2: [b"12288-16383"]})
-    assert rebalance_slots(cast(NodeClient, cluster), by_slots=True, dry_run=True) == []
+    assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=True) == []
 
 
 def test_a_shard_that_a_split_gives_its_first_slots_is_planned_with() -> None:
     cluster = Cluster(([1], [row(1, "copies")]), slots={1: [b"0-8191"], 2: [], 3: [b"8192-12287"], 4: [b"12288-16383"]})
-    assert rebalance_slots(cast(NodeClient, cluster), by_slots=True, dry_run=True) == []
+    assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=True) == []
 
 
 def test_moves_are_told_to_people() -> None:
-    half = row(3, "copies", percent=50)
+    half = row(3, "copies", percent=50) | {"gap": 17}
     assert in_a_line(half) == "move 3 [##########..........] 50 %, 2.0 MB, 1.0 MB/s, about 2 s left"
     assert for_people([half])[0] == {
         "id": 3, "slots": "0-4095", "from": 1, "to": 2, "state": "copies", "done": "50 %", "keys": 1000,
-        "size": "2.0 MB", "rate": "1.0 MB/s", "pause": "7.1 ms", "attempts": 1,
+        "size": "2.0 MB", "rate": "1.0 MB/s", "gap": 17, "left": "2 s", "pause": "7.1 ms", "attempts": 1,
         "problem": "",
     }  # fmt: skip
+    assert for_people([half], with_bars=True)[0]["done"] == "[##########..........] 50 %"
     stuck = row(3, "is stuck", percent=50) | {"problem": "there is no memory"}
     assert in_a_line(stuck) == "move 3 [##########..........] is stuck: there is no memory"
     assert ended_in_words(row(3, "done")) == (

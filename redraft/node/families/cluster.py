@@ -270,5 +270,7 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"disk-free-percent", int(node.process.disk_free_percent())),
             (b"archive-status", node.process.archive_status().encode()),
             (b"archive-trouble", node.process.archive_trouble().encode()),
+            (b"moves", len(node.config.table.moves)),
+            (b"last-move-pause-us", node.config.table.last_pause_us()),
         ]
     )

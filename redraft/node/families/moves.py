@@ -7,17 +7,28 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
-from redraft.cluster.slot_moves import HAVE_BEGUN, CancelMove, EndedMove, MoveSlots, SlotMove, SplitShard, into_parts
+from redraft.cluster.slot_moves import (
+    HAVE_BEGUN,
+    CancelMove,
+    EndedMove,
+    Moves,
+    MoveSlots,
+    SlotMove,
+    SplitShard,
+    into_parts,
+)
 from redraft.cluster.words import slots_in_words
 from redraft.commands import parse
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT, GroupId
+from redraft.keyspace.sizes import KEY_BYTES, value_bytes
 from redraft.levels import MOVES
 from redraft.node.move_carrier import Progress
 from redraft.node.session_context import SessionContext
+from redraft.node.slices import Steps
 from redraft.resp.reply import Map
-from redraft.slots import SlotRanges, in_ranges, ranges_of
+from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_of
 
 _NOT_SLOTS = f"ERR slots are whole numbers from 0 to {SLOT_COUNT - 1}, as in 0-4095 or 7,9-11"
 _NOT_SO_MANY = "ERR a shard is divided into 2 parts or more, and into no more than it has slots"
@@ -36,9 +47,9 @@ def read_slots(word: bytes) -> SlotRanges:
     """
     slots: set[int] = set()
     for part in word.split(b","):
-        first, _, last = part.partition(b"-")
+        first, dash, last = part.partition(b"-")
         begin = parse.integer_in(first, 0, SLOT_COUNT - 1, _NOT_SLOTS)
-        slots.update(range(begin, parse.integer_in(last or first, begin, SLOT_COUNT - 1, _NOT_SLOTS) + 1))
+        slots.update(range(begin, parse.integer_in(last if dash else first, begin, SLOT_COUNT - 1, _NOT_SLOTS) + 1))
     return ranges_of(slots)
 
 
@@ -52,7 +63,8 @@ def move(context: SessionContext, argv: list[bytes]) -> Any:
 def _ask_to_move(context: SessionContext, slots: SlotRanges, to: GroupId) -> Any:
     def numbers() -> list[int]:
         moves = context.node.config.table.moves
-        return [number for number, each in moves.items() if each.to == to and not each.is_cancelled]
+        coming = {number: each for number, each in moves.items() if each.to == to and not each.is_cancelled}
+        return [number for number, each in coming.items() if bits_of(each.slots) & bits_of(slots)]
 
     return context.node.membership.change_moves(context.session, MoveSlots(slots, to), numbers)
 
@@ -78,7 +90,7 @@ def moves(context: SessionContext, argv: list[bytes]) -> Any:
     return found
 
 
-def _row(number: int, each: SlotMove, state: str, figures: Sequence[int], problem: str = "") -> Map:
+def _row(number: int, each: SlotMove, state: str, figures: Sequence[int], problem: str = "", gap: int = 0) -> Map:
     names = (b"percent", b"keys", b"bytes", b"pause-us", b"attempts", b"milliseconds")
     return Map(
         [
@@ -89,6 +101,7 @@ def _row(number: int, each: SlotMove, state: str, figures: Sequence[int], proble
             (b"state", state.encode()),
             *zip(names, figures, strict=False),
             (b"problem", problem.encode()),
+            (b"gap", gap),
         ]
     )
 
@@ -106,7 +119,8 @@ def _under_way(number: int, each: SlotMove, progress: Progress | None, now_ns: i
         return _row(number, each, "waits", (0, 0, 0, 0, 0, 0))
     figures = progress.percent, progress.keys, progress.size_bytes, progress.pause_us, progress.attempts
     state = "is cancelled" if each.is_cancelled else progress.phase
-    return _row(number, each, state, (*figures, (now_ns - progress.started_ns) // 1_000_000), progress.problem)
+    milliseconds = (now_ns - progress.started_ns) // 1_000_000
+    return _row(number, each, state, (*figures, milliseconds), progress.problem, len(progress.changed))
 
 
 @_admin(
@@ -126,6 +140,31 @@ def slot_keys(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 @_admin(
+    "REDRAFT SLOT-BYTES", 4,
+    summary="What the keys take in memory in each slot of those from one to another: [<slot> <bytes> ...]",
+    complexity="O(N) with N keys in those slots", tips=("request_policy:all_shards", "nondeterministic_output"),
+    traits="for_leader",
+)  # fmt: skip
+def slot_bytes(context: SessionContext, argv: list[bytes]) -> Any:
+    """Like SLOT-KEYS. Every key is looked at, over several ticks, since one of them may outweigh all others."""
+    node = context.node
+    first, last = (parse.integer_in(each, 0, SLOT_COUNT - 1, _NOT_SLOTS) for each in argv[2:])
+
+    def steps() -> Steps:
+        found = Counter[int]()
+        for database in [each for each in node.shard.keyspace.databases.values() if each.size]:
+            for slot in [each for each in range(first, last + 1) if node.slot_map.owners[each] == node.place]:
+                for key in database.keys_in_slot(slot):
+                    if (value := database.peek(key)) is not None:
+                        found[slot] += KEY_BYTES + len(key) + value_bytes(value)
+                    yield
+                yield
+        return [number for pair in sorted(found.items()) for number in pair]
+
+    return context.answer(steps())
+
+
+@_admin(
     "REDRAFT SPLIT", -3,
     summary="Give slots of a shard to others, which are made for that: half of them, those from AT a slot on, or of"
     " INTO so many parts all but the first; with AFTER only if no move is newer than that one, so that it can be said"
@@ -137,6 +176,8 @@ def split(context: SessionContext, argv: list[bytes]) -> Any:
     if group not in table.shards:
         raise CommandError(f"ERR there is no shard {group}")
     slots = sorted(in_ranges(table.shards[group].slots))
+    if not slots:
+        raise CommandError(f"ERR shard {group} has no slots")
     how, last_move = argv[3:], table.last_move
     if [word.lower() for word in how[-2:-1]] == [b"after"]:
         last_move, how = parse.positive(how[-1]), how[:-2]
@@ -149,12 +190,26 @@ def split(context: SessionContext, argv: list[bytes]) -> Any:
     elif len(how) == 2 and how[0].lower() == b"at":
         at = parse.integer_in(how[1], 0, SLOT_COUNT - 1, _NOT_SLOTS)
         parts = [[slot for slot in slots if slot < at], [slot for slot in slots if slot >= at]]
+        if slots[-1] == at - 1:
+            return []  # it is divided there already
+        if leaving := _leaving_together(table.moves, group, parts[1]):
+            return leaving
         if not all(parts):
             raise CommandError(f"ERR slot {at} does not divide the slots of shard {group}")
     else:
         raise CommandError("ERR say REDRAFT SPLIT <shard>, and AT <slot> or INTO <parts>")
     change = SplitShard(group, tuple(map(ranges_of, parts[1:])), last_move)
     return context.node.membership.change_moves(context.session, change, lambda: list(context.node.config.table.moves))
+
+
+def _leaving_together(moves: Moves, group: GroupId, slots: list[int]) -> list[int]:
+    """The move that takes exactly these slots from a shard, if there is one: the same split was asked for before."""
+    wanted = ranges_of(slots)
+    return [
+        number
+        for number, each in moves.items()
+        if (each.source, each.slots, each.is_cancelled) == (group, wanted, False)
+    ]
 
 
 @_admin("REDRAFT MERGE", 4, summary="Have a shard take all slots of another one")

@@ -1,0 +1,128 @@
+"""What operators say about moves, and what they are told."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest import mock
+
+import pytest
+
+from redraft.ids import NodeId
+from redraft.node.talks import Line
+from redraft.slots import key_slot
+from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
+from support.shards import finish_moves, fleet_of_four
+
+SLOT = key_slot(b"k")
+"""Of the second shard."""
+
+
+@pytest.fixture
+def fleet() -> Fleet:
+    """Three nodes and four shards; the first leads the first shard, the second all others."""
+    return fleet_of_four()
+
+
+def ask(fleet: Fleet, line: str, node: int = 3) -> Any:
+    (reply,) = say(fleet, fleet[node].connect(), line)
+    return reply
+
+
+def fields(flat: list[Any]) -> dict[str, Any]:
+    return dict(zip([name.decode() for name in flat[::2]], flat[1::2], strict=True))
+
+
+def told_pauses_us(fleet: Fleet) -> set[int]:
+    """The pause of the only move, as each command tells it."""
+    (move,), (task,) = ask(fleet, "REDRAFT MOVES"), ask(fleet, "CLUSTER MIGRATION STATUS ALL")
+    assert fields(task)["write_pause_ms"] == fields(move)["pause-us"] // 1000
+    info = dict(line.split(":", 1) for line in ask(fleet, "INFO shards").decode().splitlines()[1:] if line)
+    return {
+        fields(move)["pause-us"], fields(ask(fleet, "REDRAFT STATUS"))["last-move-pause-us"],
+        int(info["slot_move_last_pause_usec"]), int(info["slot_move_longest_pause_usec"]),
+    }  # fmt: skip
+
+
+def begin_move(fleet: Fleet) -> None:
+    assert ask(fleet, f"REDRAFT MOVE {SLOT} 1") == [1]
+    fleet[2].node.raft_tick()
+
+
+def test_the_pause_that_is_told_is_how_long_the_slots_were_shut(fleet: Fleet) -> None:
+    begin_move(fleet)
+    shut_ms = 0
+    for _ in range(40):
+        fleet.tick_all()
+        shut_ms += fleet[2].node.slot_map.is_any_shut()
+        for world in fleet.worlds.values():
+            world.clock.ns += 1_000_000
+    finish_moves(fleet)
+    assert shut_ms > 2
+    assert told_pauses_us(fleet) == {shut_ms * 1000}
+
+
+def test_a_pause_through_the_death_of_the_sources_leader_is_told_by_its_successor(fleet: Fleet) -> None:
+    begin_move(fleet)
+    while not fleet[2].node.slot_map.is_any_shut():
+        fleet.tick_all()
+    with mock.patch.object(Line, "say"):  # the other shard never hears the last word
+        fleet.pass_time(2 * RAFT_TICK_MS)
+    fleet.down.add(NodeId(2))  # as when its machine dies: no link breaks
+    shut_ms = 2 * RAFT_TICK_MS
+    while fleet[3].node.slot_map.is_any_shut() and shut_ms < 5000:
+        fleet.pass_time(RAFT_TICK_MS)
+        shut_ms += RAFT_TICK_MS
+    finish_moves(fleet)
+    (pause_us,) = told_pauses_us(fleet)
+    assert shut_ms > 4 * RAFT_TICK_MS
+    assert shut_ms - 3 * RAFT_TICK_MS <= pause_us / 1000 <= shut_ms
+
+
+def test_the_gap_is_the_keys_that_have_changed_since_they_were_copied(fleet: Fleet) -> None:
+    ask(fleet, "SET k v")
+    begin_move(fleet)
+    while not fleet[2].node.moving.progress[1].keys:
+        fleet.tick_all()
+    with deaf(fleet[1].node.shard.raft):  # the other shard commits nothing
+        ask(fleet, "MSET {k}1 v {k}2 v {k}3 v", node=2)
+        (move,) = ask(fleet, "REDRAFT MOVES")
+    assert fields(move)["gap"] == 3
+
+
+def test_a_move_tells_only_of_the_moves_that_bring_its_own_slots(fleet: Fleet) -> None:
+    """Else `redraft move` waits for those of others, and fails if one of them is cancelled."""
+    lines = "REDRAFT MOVE 5000 1", "REDRAFT MOVE 9000 1", "REDRAFT MOVE 5000 1", "REDRAFT MOVE 7 1"
+    assert [ask(fleet, line) for line in lines] == [[1], [2], [1], []]
+
+
+def test_a_range_of_slots_has_two_ends(fleet: Fleet) -> None:
+    assert str(ask(fleet, "REDRAFT MOVE 5000- 1")).startswith("ERR slots are whole numbers")
+
+
+def test_a_split_at_a_slot_can_be_said_again_while_it_goes_on_and_afterwards(fleet: Fleet) -> None:
+    assert [ask(fleet, "REDRAFT SPLIT 2 AT 5000") for _ in range(2)] == [[1], [1]]
+    finish_moves(fleet)
+    assert ask(fleet, "REDRAFT SPLIT 2 AT 5000") == []
+    assert len(fleet[3].node.config.table.shards) == 5
+
+
+def test_moves_of_one_shard_queue_and_those_of_other_pairs_go_at_once(fleet: Fleet) -> None:
+    for line in ("REDRAFT MOVE 5000 1", "REDRAFT MOVE 5001 1", "REDRAFT MOVE 9000 4"):
+        ask(fleet, line)
+    fleet[2].node.raft_tick()
+    assert [*fleet[2].node.moving.progress] == [1, 3]
+    finish_moves(fleet)
+    ends = [(each.end.move, each.end.is_done) for each in fleet[3].node.config.table.ended]
+    assert ends[-1] == (2, True)
+    assert sorted(ends) == [(1, True), (2, True), (3, True)]
+
+
+def test_the_bytes_of_a_slot_are_those_of_all_its_keys_and_are_told_by_its_owner_alone(fleet: Fleet) -> None:
+    say(fleet, fleet[3].connect(), "SET a v", "SET k v", "SELECT 3", f"RPUSH {{k}}list {'x' * 50_000}")
+    begin_move(fleet)
+    finish_moves(fleet)
+    for world in fleet.worlds.values():
+        world.clock.look_ns = 1000  # it takes several ticks
+    slot, large, other, small = ask(fleet, "REDRAFT SLOT-BYTES 0 16383")
+    assert (slot, other) == (SLOT, key_slot(b"a"))
+    assert 0 < small < 500 < 50_000 < large < 52_000
