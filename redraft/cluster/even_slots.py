@@ -13,6 +13,7 @@ Where there are fewer keys than slots, the slots themselves count: keys that are
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import dropwhile
 from typing import NamedTuple
 
 from redraft.ids import SLOT_COUNT, GroupId
@@ -46,6 +47,7 @@ def plan(
     [SlotPlan(slots=((50, 99),), source=1, to=2, keys=0)]
     """
     slots = {group: sorted(in_ranges(ranges)) for group, ranges in owned.items()}
+    spares_weightless = weights is not None
     if weights is None:
         weights = dict.fromkeys(range(SLOT_COUNT), 1) if by_slots or sum(keys.values()) < SLOT_COUNT else keys
     loads = {group: sum(weights.get(slot, 0) for slot in each) for group, each in slots.items()}
@@ -57,6 +59,8 @@ def plan(
         if loads[source] <= share + near and loads[to] >= share - near:
             break
         given = _give(slots[source], slots[to], weights, min(loads[source] - share, share - loads[to]), near)
+        if spares_weightless:  # they may have many keys, and moving these would win nothing
+            given = list(dropwhile(lambda slot: not weights.get(slot), given))
         moved = sum(weights.get(slot, 0) for slot in given)
         if not moved:  # one slot alone has more than a share: the others divide what is left
             del loads[source]

@@ -159,7 +159,7 @@ def test_load_is_what_all_nodes_spend_now_and_not_what_they_have_spent_before() 
         "b:1": [{}, dict.fromkeys(range(100, 200), 1000)],
     }
     (step,) = rebalance_slots(cast(NodeClient, cluster), "load", cluster.reach, dry_run=True)
-    assert (step["slots"], step["to"]) == ("100-8191", 2)
+    assert (step["slots"], step["to"]) == ("100-199", 2)
 
 
 def test_nothing_is_moved_by_a_load_that_is_too_small_or_not_counted() -> None:
