@@ -70,6 +70,12 @@ OF_MOVES = (
     Mutation("behind-counts-as-ahead", "a change of a key that was copied already is left to the copy", (
         ("node/move_parts.py", "next_place < PLACES and place_of(key) >= next_place", "next_place < PLACES"),
     ), shards=3, only="move"),
+    Mutation("any-epoch-will-do", "a leader trusts a node that routes by an old epoch of the shard", (
+        ("node/guests.py", " and not closed and request.epoch >= ownership.epoch:", " and not closed:"),
+    ), shards=3, only="move"),
+    Mutation("epoch-stays", "a shard's epoch does not rise when it gives slots away", (
+        ("keyspace/ownership.py", "epoch=self.epoch + 1, leaving=given", "leaving=given"),
+    ), shards=3, only="move"),
     Mutation("new-log-is-trusted", "who has lost the log of a shard that was added votes with an empty one", (
         ("node/composition.py", "    node.memory.begin_group(side.shard.group, raft)\n", ""),
     ), shards=2, only="new_shard"),

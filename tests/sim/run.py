@@ -76,6 +76,8 @@ class Outcome(NamedTuple):
     errors: dict[str, int]
     undecided: int
     """Keys whose history took too long to be searched."""
+    moves: dict[str, int]
+    """See `SlotChaos.counts`; empty where no slots move."""
 
     def line(self) -> str:
         """The run in a line."""
@@ -86,6 +88,7 @@ class Outcome(NamedTuple):
             f" CPU, {self.events} events, {self.operations} operations ({self.unknown} unknown), {self.entries}"
             f" entries, {self.terms} terms, {self.nodes} nodes, {faults} faults"
             + (f", {self.shards} shards" if self.shards > 1 else "")
+            + (f", {self.moves['done']} moves" if self.moves else "")
         )
 
 
@@ -312,4 +315,5 @@ def _run(
         cluster.events.count, len(history), sum(each.return_ns == 1 << 62 for each in history),
         sum(len(each.committed) for each in facts), max(max(each.leaders, default=0) for each in facts),
         shards, len(cluster.machines), one.chaos.injected, dict(one.clients.errors), one.clients.undecided,
+        next((each.counts() for each in one.moves if isinstance(each, SlotChaos)), {}),
     )  # fmt: skip

@@ -1,10 +1,14 @@
-"""Slots are moved from shard to shard at any moment, with keys in them mostly; some of the moves are cancelled, and in
-many something happens between two of their steps (`sim.move_chaos`)."""
+"""Slots are moved from shard to shard at any moment, with keys in them mostly; shards are divided, merged and
+rebalanced. Some of the moves are cancelled, and in many something happens between two of their steps
+(`sim.move_chaos`)."""
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING
 
+from redraft.cluster.even_slots import plan
+from redraft.cluster.words import slots_in_words
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT
 from redraft.slots import key_slot
 from sim.asking import Asking
@@ -16,6 +20,8 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 MEAN_NS = 2 * SECOND
+MERGING = REBALANCING = 0.1
+"""In how many cases a merge, or a rebalance, takes the place of a plain move."""
 
 
 class SlotChaos:
@@ -24,8 +30,10 @@ class SlotChaos:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._random = cluster.random("slots")
+        self._kinds = cluster.random("kinds of moves")
         self._stopped = False
-        self.asked = 0
+        self.asked: Counter[str] = Counter()
+        """How often each kind was asked for."""
         cluster.moves_slots = True
 
     def start(self) -> None:
@@ -53,10 +61,35 @@ class SlotChaos:
                 command = ("REDRAFT", "CANCEL", random.choice(moves))
             elif random.random() < 0.1 + (len(cluster.groups) == 2) and len(cluster.groups) < MOST_GROUPS:
                 command = ("REDRAFT", "SPLIT", shard)
-            cluster.tell(None, " ".join(map(str, command)))
-            Asking(cluster, random.choice(up), command, lambda reply: cluster.tell(None, f"the move: {reply!r}"))
-            self.asked += 1
+            machine = random.choice(up)
+            kind, commands = str(command[1]).lower(), [command]
+            if kind == "move":
+                kind, commands = self._maybe_of_whole_shards(machine) or (kind, commands)
+            for each in commands:
+                cluster.tell(None, " ".join(map(str, each)))
+                Asking(cluster, machine, each, lambda reply: cluster.tell(None, f"the move: {reply!r}"))
+            self.asked[kind] += 1
         self.start()
+
+    def _maybe_of_whole_shards(self, machine: Machine) -> tuple[str, list[tuple[object, ...]]] | None:
+        """Now and then a merge, or the moves that `redraft rebalance` would ask a node for, all at once."""
+        shards, drawn = machine.node.config.table.shards, self._kinds.random()
+        owned = {group: record.slots for group, record in shards.items() if record.slots}
+        if len(owned) < 2 or drawn >= MERGING + REBALANCING:
+            return None
+        if drawn < MERGING:
+            return "merge", [("REDRAFT", "MERGE", *self._kinds.sample(sorted(owned), 2))]
+        steps = plan(owned, {})
+        commands: list[tuple[object, ...]] = [
+            ("REDRAFT", "MOVE", slots_in_words(each.slots), each.to) for each in steps
+        ]
+        return ("rebalance", commands) if commands else None
+
+    def counts(self) -> dict[str, int]:
+        """How often each kind was asked for, and how many moves have ended in either way."""
+        tables = max((machine.node.config.tables for machine in self._cluster.up()), key=len, default=[])
+        ends = {each.end.move: each.end.is_done for table in tables for each in table.ended}
+        return {**self.asked, "done": sum(ends.values()), "cancelled": len(ends) - sum(ends.values())}
 
     def _slot_in_use(self, machine: Machine) -> int:
         """The slot of some key that a node has."""
