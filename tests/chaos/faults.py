@@ -21,6 +21,8 @@ from chaos.heavy import Heavy
 from chaos.members import Members
 from chaos.nodes import Nodes
 from chaos.replicas import shuffle
+from redraft.cluster.even_slots import plan
+from redraft.cluster.words import slots_in_words
 from redraft.ids import SLOT_COUNT
 from support.processes import ReplyError
 
@@ -29,6 +31,8 @@ STOP_SECONDS = 10.0
 """How long a node may take to find that its disk is full, or its files damaged."""
 MOST_SHARDS = 12
 """No shard is divided any more when there are so many."""
+FEWEST_SHARDS = 2
+"""No shards are merged any more when only so many have slots."""
 REMOVALS = 5
 """How often a node is asked again to remove another."""
 CLOCK_JUMPS_SECONDS = (-3600.0, -5.0, 5.0, 3600.0)
@@ -76,7 +80,10 @@ DESCRIPTIONS = {
     "roll": "all nodes replaced, one after the other",
     "move": "slots moved to another shard",
     "move-kill": "slots moved to another shard, and a node killed meanwhile",
+    "move-cancel": "slots moved to another shard, and the move cancelled at once or a moment later",
     "split": "a shard divided",
+    "merge": "two shards merged",
+    "rebalance": "slots spread evenly over the shards, and a node killed meanwhile",
     "shuffle": "shards given to other nodes again and again, and nodes killed meanwhile",
 }
 """Each kind of fault, for people."""
@@ -132,6 +139,7 @@ class Faults:
         if nodes.shards.count > 1:
             del self.kinds["transfer"]  # leaders are spread by themselves
             self.kinds |= {"move": self._move, "move-kill": self._move_and_kill, "split": self._split}
+            self.kinds |= {"move-cancel": self._move_and_cancel, "merge": self._merge, "rebalance": self._rebalance}
             self.kinds["shuffle"] = lambda: shuffle(nodes, random_, self._wait)
         if nodes.network.can_cut:
             self.kinds |= {
@@ -248,11 +256,37 @@ class Faults:
     # Slots.
 
     def _move(self) -> str:
+        return self._ask_to_move()[0]
+
+    def _ask_to_move(self) -> tuple[str, list[int]]:
+        """What was asked for and answered, and the numbers of the moves."""
         first = self._random.randrange(SLOT_COUNT)
         last = min(SLOT_COUNT - 1, first + self._random.choice([0, 1000, 6000]))
         words = f"{first}-{last}", str(self._random.randint(1, self._nodes.shards.there()))
         reply = self._nodes.ask(self._random.choice(self._nodes.ids), "REDRAFT", "MOVE", *words)
-        return f"{words[0]} to shard {words[1]}: {reply!r}"
+        return f"{words[0]} to shard {words[1]}: {reply!r}", reply if isinstance(reply, list) else []
+
+    def _move_and_cancel(self) -> str:
+        what, numbers = self._ask_to_move()
+        self._wait(self._random.choice([0.0, 0.02, 0.1]))
+        node = self._random.choice(self._nodes.ids)
+        return f"{what}; cancelled: {[self._nodes.ask(node, 'REDRAFT', 'CANCEL', str(each)) for each in numbers]}"
+
+    def _merge(self) -> str:
+        node = self._random.choice(self._nodes.ids)
+        owned = self._nodes.shards.owned(node)
+        if len(owned) <= FEWEST_SHARDS:
+            return self._split()
+        shards = [str(each) for each in self._random.sample(sorted(owned), 2)]
+        return f"shard {shards[1]} into {shards[0]}: {self._nodes.ask(node, 'REDRAFT', 'MERGE', *shards)!r}"
+
+    def _rebalance(self) -> str:
+        """Ask for the moves that `redraft rebalance` would, and wait for none."""
+        node = self._random.choice(self._nodes.ids)
+        steps = plan(self._nodes.shards.owned(node), {})
+        said = [self._nodes.ask(node, "REDRAFT", "MOVE", slots_in_words(each.slots), str(each.to)) for each in steps]
+        self._wait(self._random.choice([0.0, 0.02, 0.1]))
+        return f"{said}; {self._kill([self._random.choice(self._nodes.ids)])}"
 
     def _move_and_kill(self) -> str:
         what = self._move()

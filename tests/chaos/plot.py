@@ -17,7 +17,7 @@ GROUPS = {
     "network": ("isolate-", "halves", "bridge", "ring", "deaf", "mute", "flaky"),
     "disks and clocks": ("slow-disk", "broken-", "full-", "damage", "wipe", "restore", "copy", "clock", "wrong-clock"),
     "load and settings": ("large", "slow-command", "flood", "settings"),
-    "members": ("island", "remove", "join-", "replace", "roll", "move", "split", "shuffle"),
+    "members": ("island", "remove", "join-", "replace", "roll", "move", "split", "merge", "rebalance", "shuffle"),
 }
 COLOURS = {
     "processes": "#d95f02",

@@ -70,6 +70,7 @@ def run(
                     nodes.wait_for_leader()
             faults.undo()
             nodes.wait_for_leader()
+            nodes.shards.wait_until_no_slots_move()
             load.wait(REST_SECONDS)
         except TimeoutError as error:
             found.append(str(error))

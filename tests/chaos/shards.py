@@ -6,6 +6,10 @@ import time
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
+from redraft.cli.slot_moves import read_ranges
+from redraft.ids import GroupId
+from redraft.slots import SlotRanges
+
 if TYPE_CHECKING:
     from chaos.nodes import Nodes
 
@@ -32,6 +36,17 @@ class Shards:
     def there(self) -> int:
         """How many there are by now."""
         return max([self.count, *(len(self.told(node)) for node in self._nodes.ids)])
+
+    def owned(self, node: int) -> dict[GroupId, SlotRanges]:
+        """The slots of each shard that has any, as a node knows them."""
+        return {shard["id"]: slots for shard in self.told(node) if (slots := read_ranges([shard["slots"]]))}
+
+    def wait_until_no_slots_move(self) -> None:
+        """Until every move has come to its end. Raises TimeoutError."""
+        nodes = self._nodes
+        wait_until(
+            lambda: all(nodes.status(node).get("moves") == 0 for node in nodes.ids), "slots still move", SETTLE_SECONDS
+        )
 
     def applied(self, node: int) -> dict[int, int]:
         """How far a node is in each shard that it has."""

@@ -13,10 +13,12 @@ from typing import cast
 
 import pytest
 from chaos.faults import DESCRIPTIONS, Event
+from chaos.libraries import Failure
 from chaos.load import Load
 from chaos.network import NamespaceNetwork, Network, make_network
 from chaos.nodes import Nodes
 from chaos.plot import COLOURS, group_of
+from chaos.resharding import unexpected
 from chaos.run import run
 from chaos.verdict import outages
 
@@ -133,3 +135,9 @@ def test_an_outage_is_that_of_the_fault_in_which_it_begins() -> None:
     events = [Event("a", "", 5.2, 5.5), Event("b", "", 6.5, 6.6), Event("c", "", 9.0, 9.1), Event("d", "", 15.0, 15.1)]
     found = {name: [round(each, 3) for each in values] for name, values in outages(cast(Load, load), events).items()}
     assert found == {"a": [1.8], "b": [0.5], "c": [1.2], "d": [0.1]}
+
+
+def test_while_shards_are_rearranged_only_the_loss_of_a_node_excuses_an_error_and_not_every_one() -> None:
+    seen = [("Connection is closed.", 15), ("UNKNOWN at the loss", 15), ("UNKNOWN later", 25), ("CLUSTERDOWN no", 15)]
+    failures = [Failure("ioredis", text, moment_ns, moment_ns + 1) for text, moment_ns in seen]
+    assert unexpected(failures, [(10, 20)]) == ["ioredis saw: CLUSTERDOWN no", "ioredis saw: UNKNOWN later"]
