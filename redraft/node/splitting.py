@@ -101,9 +101,10 @@ class Splitting:
                 may_ask = False
 
     def _parts_of_large(self, side: Side, slots: list[int]) -> Sequence[list[int]] | None:
-        """How a shard is to be divided whose keys take too much."""
-        limit = self._node.settings.auto_split
-        if not limit or not side.serves or side.shard.keyspace.memory_bytes() <= limit:
+        """How a shard is to be divided whose keys take too much. Keys that have left take memory until they are
+        deleted, so nothing is decided before that."""
+        limit, keyspace = self._node.settings.auto_split, side.shard.keyspace
+        if not limit or not side.serves or keyspace.hidden() or keyspace.memory_bytes() <= limit:
             return None
         log.info("shard %d has more than %d bytes: half of its slots go to another", side.shard.group, limit)
         return into_parts(slots, 2)

@@ -246,6 +246,18 @@ def test_a_shard_that_has_grown_too_large_is_divided_until_all_are_small(fleet: 
     assert say(fleet, client, "DBSIZE") == [len(KEYS)]
 
 
+def test_a_shard_is_not_divided_again_for_the_keys_that_have_left_and_are_not_deleted_yet(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("redraft.commands.slot_moves.CLEARED_KEYS", 1)
+    say(fleet, fleet[1].connect(), "MSET " + " ".join(f"key-{number} {'v' * 500}" for number in range(400)))
+    for world in fleet.worlds.values():
+        world.node.settings.auto_split = world.node.shard.keyspace.memory_bytes() * 2 // 3
+    fleet.pass_time(3 * LOOK_TICKS * RAFT_TICK_MS)
+    assert fleet[1].node.shard.keyspace.hidden()
+    assert owners(fleet) == [8192, 8192]
+
+
 def ask_for(fleet: Fleet, keys: list[str], looks: int) -> None:
     """Have clients ask for keys again and again, for so many looks at the load. Each command takes some time."""
     for world in fleet.worlds.values():
