@@ -249,7 +249,7 @@ def test_a_shard_that_has_grown_too_large_is_divided_until_all_are_small(fleet: 
 def test_a_shard_is_not_divided_again_for_the_keys_that_have_left_and_are_not_deleted_yet(
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("redraft.commands.slot_moves.CLEARED_KEYS", 1)
+    monkeypatch.setattr("redraft.node.moving.Moving._clear", lambda _: None)  # as if there were very many
     say(fleet, fleet[1].connect(), "MSET " + " ".join(f"key-{number} {'v' * 500}" for number in range(400)))
     for world in fleet.worlds.values():
         world.node.settings.auto_split = world.node.shard.keyspace.memory_bytes() * 2 // 3
