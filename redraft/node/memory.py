@@ -236,6 +236,7 @@ class Memory:
             raft = self.others.on_group_standing(sender, standing, told)
             if raft is not None:
                 self._hear_of_itself(sender, told, raft)
+        self.others.keep_new_start()
         self._follow()
 
     def _hear_of_itself(self, sender: NodeId, told: GroupStanding, raft: RaftNode) -> None:

@@ -118,6 +118,8 @@ class Others:
         self._made_of: dict[GroupId, tuple[object, ...]] = {}
         """For each group, the inputs from which its standings were computed at the last tick."""
         self._unsaved = False
+        self._has_new_start = False
+        """Whether the standing that is being read has told of a start that is not saved yet."""
 
     # Keeping.
 
@@ -237,7 +239,7 @@ class Others:
     # Hearing.
 
     def on_standing(self, sender: NodeId, standing: Standing) -> None:
-        """A node has told its standing. `on_group_standing` follows for each of its groups."""
+        """A node has told its standing. `on_group_standing` follows for each of its groups, then `keep_new_start`."""
         before = self.standings.get(sender)
         if before is None or (before.starts, before.heard) != (standing.starts, standing.heard):
             self.group_standings[sender] = {}
@@ -299,7 +301,13 @@ class Others:
         of_node[group] = known
         self._unsaved = True
         if before is None or before.newest() != known.newest():
-            # Save a new start at once: a copy of the directory is recognised by it.
+            self._has_new_start = True
+
+    def keep_new_start(self) -> None:
+        """A standing was read: save at once if it told of a new start, by which a copy of the directory is recognised.
+        One write does for all groups."""
+        if self._has_new_start:
+            self._has_new_start = False
             self.keep(self.take_unsaved() or b"")
 
     # Looking in.
