@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol
 
+from msgspec import structs
+
 from redraft.ids import NodeId
 from redraft.node.frames import FrameError, Frames
 from redraft.node.peers import Frame, Request, decode_frame
@@ -122,8 +124,11 @@ class PulseLink:
 
     def receive(self, data: bytes) -> None:
         """Bytes have come. Raises FrameError."""
-        for pulse in self._frames.feed(data):
-            self._node.liveness.on_pulse(self.peer, pulse)
+        pulses = self._frames.feed(data)
+        # Of pulses that are read at once only the newest beliefs count: a thousand of them take 2 ms.
+        newest = next((pulse for pulse in reversed(pulses) if pulse.beliefs), None)
+        for pulse in pulses:
+            self._node.liveness.on_pulse(self.peer, pulse if pulse is newest else structs.replace(pulse, beliefs=[]))
 
     def close(self) -> None:
         """The connection has ended."""
