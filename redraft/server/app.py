@@ -104,6 +104,7 @@ class App:
         self._promises: PromisesFile
         self._maybe_raise_format: Callable[[], None]
         self._storages: dict[GroupId, DiskShardStorage]
+        self._opened = OpenImages(threading.RLock())
 
     def run(self) -> int:
         """Run until told to stop; the exit status. Raises UserError and StorageError from the start-up."""
@@ -117,7 +118,7 @@ class App:
         for name, reason in settings.ignored():
             log.warning("%s has no effect: %s", name, reason)
         members = members_to_found(settings)
-        opened = OpenImages(threading.RLock())
+        opened = self._opened
         make_room(settings, opened)
         certificates = Certificates(settings)
         listeners = bind_listeners(settings)
@@ -335,6 +336,8 @@ class App:
                 if self._process.sample(node):
                     await trio.to_thread.run_sync(self._process.give_back)
                 self._migrations.kept.close_idle()
+                if len(node.awake) < len(node.sides):
+                    self._opened.close_unused({self._storages[side.shard.group].image for side in node.awake})
                 if self._settings.appendfsync == "everysec":
                     await trio.to_thread.run_sync(persistence.sync_if_needed)
                 if (promises := node.memory.others.take_unsaved()) is not None:

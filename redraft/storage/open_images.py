@@ -1,7 +1,8 @@
 """How many images of a node are open at once: each takes memory and descriptors, and of a thousand shards most rest.
 
 Beyond `most`, images that nobody uses are closed, those first that were used longest ago. They are opened again when
-they are needed, which takes 30 ms or more.
+they are needed, which takes 30 ms or more. Below the limit, an image is closed when its shard rests and nobody has used
+it for a minute.
 
 An image that is in use stays open beyond the limit, and a snapshot's copy is not counted. These are few: a node flushes
 four shards and sends four snapshots at a time (`server.snapshot_queue`), and each other node sends it one. Digests have
@@ -12,8 +13,9 @@ Thread safety: whoever opens, closes or counts uses holds `lock`.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from itertools import islice, takewhile
 from typing import Protocol
 
 from rocksdict import Cache
@@ -24,6 +26,10 @@ MOST_OPEN = 256
 """Where more shards than this are busy, an image is opened for each flush: that holds the node up for 30 ms or more."""
 FILES_OF_AN_IMAGE = LEAST_OPEN_FILES
 """The descriptors that an open image takes at most. More are of little use, since images are read from end to end."""
+UNUSED_LOOKS = 60
+"""An image is closed when nobody has used it for so many calls of `close_unused`, of which there is one a second."""
+CLOSED_AT_A_TIME = 4
+"""So many are closed by one call: the node is held up meanwhile."""
 CACHE_BYTES = 4 << 20
 """Blocks that all images of a node keep in memory together."""
 
@@ -48,8 +54,9 @@ class OpenImages:
         self.most = most
         self.cache = Cache(CACHE_BYTES)
         self.lock = nullcontext() if lock is None else lock
-        self._open: dict[Openable, None] = {}
-        """The one that was used longest ago comes first."""
+        self._open: dict[Openable, int] = {}
+        """The look after which each was used last. The one that was used longest ago comes first."""
+        self._looks = 0
 
     def __len__(self) -> int:
         return len(self._open)
@@ -72,7 +79,7 @@ class OpenImages:
     def on_use(self, image: Openable) -> None:
         """An image is open, and used now."""
         self._open.pop(image, None)
-        self._open[image] = None
+        self._open[image] = self._looks
         self.close_surplus()
 
     def close_surplus(self) -> None:
@@ -81,6 +88,14 @@ class OpenImages:
         for image in [*self._open][:-1] if surplus > 0 else ():
             if surplus and image.rest():
                 surplus -= 1
+
+    def close_unused(self, awake: Collection[Openable]) -> None:
+        """Close a few images that nobody has used for long, but none of the shards that are `awake`."""
+        with self.lock:
+            self._looks += 1
+            old = takewhile(lambda image: self._looks - self._open[image] >= UNUSED_LOOKS, self._open)
+            for image in [*islice((image for image in old if image not in awake), CLOSED_AT_A_TIME)]:
+                image.rest()
 
     def on_closed(self, image: Openable) -> None:
         """An image is closed."""

@@ -11,7 +11,7 @@ import pytest
 
 from redraft.storage.image import Image
 from redraft.storage.image_records import FORMAT, ImageMeta
-from redraft.storage.open_images import OpenImages
+from redraft.storage.open_images import UNUSED_LOOKS, OpenImages
 from support.tries import tries
 
 MOST = 2
@@ -64,6 +64,24 @@ def test_what_is_used_stays_open(images: list[Image], opened: OpenImages) -> Non
     assert [*images[1].items()] == [(b"k", b"v")]
     images[1].writer().abort()
     assert [*images[1].items()] == [(b"k", b"v")]
+
+
+def test_the_image_of_a_shard_that_rests_is_closed_when_it_was_not_used_for_long(
+    images: list[Image], opened: OpenImages
+) -> None:
+    resting, awake = images[:2]
+    for image in (resting, awake):
+        flush(image, 1, {b"k": b"v"})
+    for _ in range(2):
+        for _ in range(UNUSED_LOOKS - 1):
+            opened.close_unused({awake})
+        assert len(opened) == 2
+        resting.meta()
+    for _ in range(UNUSED_LOOKS):
+        opened.close_unused({awake})
+    assert len(opened) == 1
+    assert [*resting.items()] == [(b"k", b"v")]
+    assert len(opened) == 2
 
 
 def test_as_many_are_opened_first_as_may_be(images: list[Image], opened: OpenImages) -> None:
