@@ -35,17 +35,21 @@ class ClockWord(msgspec.Struct, frozen=True, array_like=True):
     states: list[StateWord] = []
     """The state's time and epoch of each further shard."""
 
-    def of(self, group: GroupId) -> ClockWord:
-        """This word with the state's time and epoch of the given shard."""
-        if group == FIRST_SHARD_GROUP:
-            return self
-        for state in self.states:
-            if state.group == group:
-                return structs.replace(self, state_ms=state.state_ms, epoch=state.epoch)
-        return structs.replace(self, state_ms=0, epoch=0)
+
+class ShardWords(dict[GroupId, ClockWord]):
+    """A word taken apart: for each shard the same word, with the time and the epoch of that shard's state."""
+
+    def __init__(self, word: ClockWord) -> None:
+        self[FIRST_SHARD_GROUP] = word
+        for state in word.states:
+            self.setdefault(state.group, structs.replace(word, state_ms=state.state_ms, epoch=state.epoch))
+
+    def __missing__(self, group: GroupId) -> ClockWord:
+        """The sender has told nothing of a shard that rests there."""
+        return structs.replace(self[FIRST_SHARD_GROUP], state_ms=0, epoch=0)
 
 
 def combine_words(words: list[tuple[GroupId, ClockWord]]) -> ClockWord:
-    """One word for several shards, of which the first shard comes first. `ClockWord.of` takes it apart again."""
+    """One word for several shards, of which the first shard comes first. `ShardWords` takes it apart again."""
     states = [StateWord(group, word.state_ms, word.epoch) for group, word in words[1:]]
     return structs.replace(words[0][1], states=states)

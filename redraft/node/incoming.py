@@ -16,6 +16,7 @@ from itertools import repeat
 from typing import TYPE_CHECKING, Protocol
 
 from redraft.ids import FIRST_SHARD_GROUP, NodeId, Term, group_name
+from redraft.node.clock_words import ShardWords
 from redraft.node.frames import FrameError
 from redraft.node.peers import Frame, ReadIndex, refusal
 from redraft.raft.errors import DivergedError
@@ -134,7 +135,7 @@ class Incoming:
         self.cut([link.peer])
         for side in self._node.sides:
             side.clocks.forget(link.peer)
-        self._node.resting.on_link(link.peer)
+        self._node.resting.on_link_opened(link.peer)
         session.link = self._links[link.peer] = link
         self._sessions[link.peer] = session
         log.debug("node %d has a link to here", link.peer)
@@ -200,7 +201,7 @@ class Incoming:
 
     def on_peer_lost(self, peer: NodeId) -> None:
         """The link from a node is lost: what it has sent, including answers, may never arrive."""
-        self._node.resting.on_link(peer)
+        self._node.resting.on_link_lost(peer)
         self._node.liveness.on_drained(peer)
         self._node.observer.elsewhere.on_lost(peer)
         for side in self._node.sides:
@@ -222,11 +223,12 @@ class Incoming:
         node, is_late = self._node, False
         if frame.is_abridged:
             frame = node.abridging.restore(frame)
-        if frame.clocks is not None:
+        words = None if frame.clocks is None else ShardWords(frame.clocks)
+        if words is not None:
             link = self._links.get(sender)
             is_late = link is not None and bool(link.run_id) and not link.is_fresh(node.clock.monotonic_ns())
             for side in node.awake:
-                side.clocks.on_word(sender, frame.clocks.of(side.shard.group), is_late=is_late)
+                side.clocks.on_word(sender, words[side.shard.group], is_late=is_late)
         node.liveness.on_frame(sender)
         node.resting.on_frame(sender)
         if node.founding.under_way:
@@ -242,10 +244,10 @@ class Incoming:
                 raise FrameError("a message that is not from here, or not for this node")
             if not node.founding.under_way:
                 self._step_group(group, message, frame.table_version)
-        if frame.clocks is not None:
+        if words is not None:
             for side in node.awake:
                 if sender == side.shard.raft.leader_id:
-                    side.clocks.on_leader_word(frame.clocks.of(side.shard.group), is_late=is_late)
+                    side.clocks.on_leader_word(words[side.shard.group], is_late=is_late)
         for group_led, term in frame.leads:
             self._on_lead(sender, group_led, term)
         node.door.on_frame(sender, frame)

@@ -57,6 +57,8 @@ class Liveness:
         self._clock = clock
         self._peers = peers
         self._rafts = dict(rafts)
+        self._awake = dict(rafts)
+        """Those whose beliefs may change: their shards do not rest."""
         self._signs: dict[NodeId, LifeSigns] = {}
         self._beliefs: dict[GroupId, tuple[Term, NodeId]] = {}
         self._board = Board([0] * WORDS)
@@ -79,7 +81,17 @@ class Liveness:
 
     def add(self, group: GroupId, raft: RaftNode) -> None:
         """Add this node's member of a further group."""
-        self._rafts[group] = raft
+        self._rafts[group] = self._awake[group] = raft
+
+    def on_rest(self, group: GroupId) -> None:
+        """A shard begins to rest: what the board says of it holds until it wakes."""
+        raft = self._awake.pop(group)
+        self._beliefs[group] = raft.term, raft.leader_id
+        self._board.believes(group, raft.term, raft.leader_id)
+
+    def on_wake(self, group: GroupId) -> None:
+        """A shard rests no more."""
+        self._awake[group] = self._rafts[group]
 
     def _follow_interval(self) -> None:
         self._board.beats_every(self._settings.heartbeat_interval)
@@ -89,9 +101,7 @@ class Liveness:
         if not self._peers.has_links():
             return
         self._board.on_progress(self._clock.monotonic_ns())
-        for group, raft in self._rafts.items():
-            if raft.rests:
-                continue  # nothing has changed
+        for group, raft in self._awake.items():
             belief = raft.term, raft.leader_id
             if self._beliefs.get(group) != belief:
                 self._beliefs[group] = belief

@@ -185,7 +185,8 @@ class Node(Side):
                 part.tick()
             if self.switch is not None:
                 self.switch.tick()
-                self.moving.tick()
+                if self.config.table.last_move:
+                    self.moving.tick()
             for follower in (self.door, self.memory, self.disk_watch, self.liveness, self.pace):
                 follower.tick()
             for side in self.awake:
@@ -217,7 +218,7 @@ class Node(Side):
     def on_link_opened(self, peer: NodeId) -> None:
         """The link to a node is open, so messages can be sent to it."""
         self.peers.open(peer, self.clock.now_ms())
-        self.resting.on_link(peer)
+        self.resting.on_link_opened(peer)
         self.placing.on_link_opened(peer)
         self.memory.on_link_opened(peer)
         self.observer.elsewhere.tell([peer])
@@ -229,7 +230,7 @@ class Node(Side):
     def on_link_lost(self, peer: NodeId) -> None:
         """The link to a node is gone, and with it what was under way."""
         self.peers.close(peer)
-        self.resting.on_link(peer)
+        self.resting.on_link_lost(peer)
         if not self.loading:
             self.config.raft.on_lost(peer)
             for side in self.sides:

@@ -2,9 +2,13 @@
 
 Theory. A shard in which nothing has happened for a while needs no heartbeats: what they tell is whether nodes live, and
 that is the same for all shards. So its leader has the group rest (`raft.member`), and Raft's ticks pass its side by at
-every member. It wakes when there is something to do there (`Node.stir`), and when another member's node falls silent,
-or its link is opened or lost. That costs nothing while all nodes are there, and no shard is left without a leader
-behind a cut: a member that does not hear the leader's node wakes as a follower that has heard nothing.
+every member. It wakes when there is something to do there (`Node.stir`). A follower also wakes when its leader's node
+falls silent, or a link to it is opened or lost. That costs nothing while all nodes are there, and no shard is left
+without a leader behind a cut: a member that does not hear the leader's node wakes as a follower that has heard nothing.
+
+A node is *absent* from when it falls silent or loses a link, until its next frame. A leader rests without absent
+members as long as the others are a majority, so a dead node keeps no shard awake. It wakes when they are no majority
+any more, and when an absent member is back: that one may lack entries.
 
 Nodes hear of each other twice a second anyway (`door`), also where they have nothing to say.
 
@@ -20,7 +24,7 @@ Invariant: a side is in `Node.awake` or rests; the first one is always awake.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from redraft.ids import NO_NODE, NodeId
@@ -40,11 +44,17 @@ if TYPE_CHECKING:
     from redraft.node.room import Room
     from redraft.node.stopping import ShutdownRequest
     from redraft.node.timers import Timer
+    from redraft.raft.member import RaftNode
     from redraft.settings import Settings
     from redraft.shard.shard import Shard
 
 IDLE_TICKS = 40
 """Raft ticks without work after which a shard may rest, and the node sleep."""
+MANY_AWAKE = 64
+"""Where more shards than this are awake, they rest sooner in proportion. Heartbeats for a thousand take more than a
+node has: its ticks would grow long, and so would the wait for the rest that ends it."""
+LEAST_IDLE_TICKS = 3
+"""However many are awake, a shard rests after no fewer ticks without work."""
 SOON_MS = 10_000
 """A shard does not rest if one of its keys is over by then."""
 
@@ -130,6 +140,8 @@ class Resting:
         self._last_frame_at: dict[NodeId, int] = {}
         """The tick in which something came last from each node."""
         self._silent: set[NodeId] = set()
+        self._present: set[NodeId] = set()
+        """The nodes from which something has come since they last fell silent or lost a link."""
 
     def tick(self) -> bool:
         """A Raft tick: check which shards may rest and which nodes are silent. Returns whether a side in `Node.awake`
@@ -138,18 +150,20 @@ class Resting:
         node, begun = self._node, 0
         if len(node.sides) == 1 or node.config.table.level < RESTING:
             return False
-        is_full = self._is_full()
+        is_full, patience_ticks = self._is_full(), self.patience_ticks
+        if len(node.awake) > MANY_AWAKE:
+            patience_ticks = max(LEAST_IDLE_TICKS, patience_ticks * MANY_AWAKE // len(node.awake))
         for side in node.awake[1:]:
             raft = side.shard.raft
             if raft.rests and side.idle_ticks == 1:  # it got work after the rest was announced
                 raft.wake(node.monotonic_ms(), 0)
-            elif (raft.rests or self._is_outside(side)) and not raft.has_ready():
+            elif (raft.rests or self._is_outside(side, patience_ticks)) and not raft.has_ready():
                 # The announcement was sent, and what came with it is durable.
                 self._begin(side)
                 begun += 1
             elif (
-                side.idle_ticks > self.patience_ticks
-                and raft.may_rest()
+                side.idle_ticks > patience_ticks
+                and raft.may_rest(self._absent_from(raft))
                 and not side.shard.keyspace.waiters.by_token
                 and not (_has_work(side, SOON_MS) or (is_full and side.evictable_bytes()))
             ):
@@ -163,10 +177,10 @@ class Resting:
         self._listen()
         return begun > 0
 
-    def _is_outside(self, side: Side) -> bool:
+    def _is_outside(self, side: Side, patience_ticks: int) -> bool:
         """Whether this node has nothing of a shard, knows who leads it, and has nothing to ask there."""
         raft = side.shard.raft
-        has_time = side.idle_ticks > self.patience_ticks
+        has_time = side.idle_ticks > patience_ticks
         return has_time and raft.conf.is_unknown and raft.leader_id != NO_NODE and side.forwarding.is_idle
 
     def skip_ticks(self, ticks: int) -> None:
@@ -207,6 +221,7 @@ class Resting:
 
     def _begin(self, side: Side) -> None:
         side.rests = True
+        self._node.liveness.on_rest(side.shard.group)
         self._rest_began_at[side.shard.group] = self._ticks
         due_ms = [database.due[0][0] for database in side.shard.keyspace.parts() if database.due]
         if due_ms and side.shard.raft.leader is not None:
@@ -217,6 +232,7 @@ class Resting:
     def wake(self, side: Side, silent_ticks: int = 0) -> None:
         """A side rests no more."""
         side.rests, side.idle_ticks = False, 0
+        self._node.liveness.on_wake(side.shard.group)
         if (timer := self._expiry_timers.pop(side.shard.group, None)) is not None:
             timer.cancel()
         ticks = self._ticks - self._rest_began_at.pop(side.shard.group)
@@ -228,12 +244,21 @@ class Resting:
     def on_frame(self, peer: NodeId) -> None:
         """Something has come from a node."""
         self._last_frame_at[peer] = self._ticks
-        self._silent.discard(peer)
+        if peer not in self._present:
+            self._present.add(peer)
+            self._silent.discard(peer)
+            self._wake_leaders_of(peer)
 
-    def on_link(self, peer: NodeId) -> None:
-        """A link to a node, or from it, is new or gone: it may have been started anew."""
+    def on_link_opened(self, peer: NodeId) -> None:
+        """A link to a node, or from it, is new: it may have been started anew."""
         self._last_frame_at[peer] = self._ticks
-        self._wake_with(peer, 1)
+        self._wake_followers_of(peer, 1)
+        self._wake_leaders_of(peer)
+
+    def on_link_lost(self, peer: NodeId) -> None:
+        """A link to a node, or from it, is gone."""
+        self._last_frame_at[peer] = self._ticks
+        self._on_absent(peer, 1)
 
     def _listen(self) -> None:
         """Wake the shards of a node that is silent, and not excused. Each member then waits for a random time, as if it
@@ -243,7 +268,7 @@ class Resting:
                 continue
             if not self._node.liveness.excuses(peer):
                 self._silent.add(peer)
-                self._wake_with(peer, self._election_ticks())
+                self._on_absent(peer, self._election_ticks())
 
     def _election_ticks(self) -> int:
         return self._node.settings.election_timeout // self._node.settings.heartbeat_interval
@@ -253,12 +278,33 @@ class Resting:
         beat_ticks = BEAT_MS // self._node.settings.heartbeat_interval
         return max(self._election_ticks(), 2 * beat_ticks + 1)
 
-    def _wake_with(self, peer: NodeId, silent_ticks: int) -> None:
-        """Wake all shards of which a node is a member; in those that it leads, it was silent for `silent_ticks`."""
+    def _absent_from(self, raft: RaftNode) -> Collection[NodeId]:
+        """The followers of a leader here whose nodes are absent."""
+        return () if raft.leader is None else raft.leader.followers.keys() - self._present
+
+    def _on_absent(self, peer: NodeId, silent_ticks: int) -> None:
+        """Wake the shards that cannot do without a node: those that it leads, and those that are led here and lack a
+        majority now."""
+        self._present.discard(peer)
+        self._wake_followers_of(peer, silent_ticks)
         for side in self._node.sides:
             raft = side.shard.raft
-            if side.rests and peer in raft.conf.members():
-                side.rise(silent_ticks if raft.leader_id == peer else 0)
+            if raft.rests and raft.leader is not None and not raft.leader.can_do_without(self._absent_from(raft)):
+                side.stir()
+
+    def _wake_followers_of(self, peer: NodeId, silent_ticks: int) -> None:
+        """Wake the shards that a node leads; it was silent for `silent_ticks`."""
+        for side in self._node.sides:
+            raft = side.shard.raft
+            if side.rests and raft.leader_id == peer and peer in raft.conf.members():
+                side.rise(silent_ticks)
+
+    def _wake_leaders_of(self, peer: NodeId) -> None:
+        """Wake the shards that are led here and of which a node is a member: it may lack entries, or know no leader."""
+        for side in self._node.sides:
+            raft = side.shard.raft
+            if raft.rests and raft.leader is not None and peer in raft.leader.followers:
+                side.stir()
 
 
 def _has_work(side: Side, soon_ms: int) -> bool:

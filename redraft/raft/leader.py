@@ -87,6 +87,9 @@ class Leader:
         self._ticks = 0
         self._quorum_ticks = 0
         self._rounds = Rounds()
+        self._waking_round = 0
+        """The round that has ended the last rest. The next rest waits for its answers: followers say that they have
+        woken before they answer, and that would end the rest again."""
         self._own_until_ms = -1
         """Until when this leader's own answer to its newest round counts."""
         self._early_reads: list[int] = []
@@ -327,12 +330,23 @@ class Leader:
         drift_ms = max([config.drift_ms, *[each.drift_ms for each in told]])
         return max(1, config.idle_heartbeat_ticks(promise_ms, drift_ms) - self._ticks)
 
-    def may_rest(self) -> bool:
-        """Whether the group is idle, and all members were heard of lately."""
-        return self.is_idle() and all(each.active for each in self.followers.values())
+    def may_rest(self, absent: Collection[NodeId] = ()) -> bool:
+        """Whether the group is idle, and all members were heard of lately. The `absent` ones are not waited for, as
+        long as the others are a majority."""
+        are_heard = all(
+            member in absent or (each.active and each.round >= self._waking_round)
+            for member, each in self.followers.items()
+        )
+        return are_heard and self.is_idle(absent) and self.can_do_without(absent)
 
-    def is_idle(self) -> bool:
-        """Whether all members have all of the log, know that it is committed, and wait for nothing."""
+    def can_do_without(self, absent: Collection[NodeId]) -> bool:
+        """Whether the members that count are a majority without some."""
+        if not absent:
+            return True
+        return bool(quorum.reached(self._conf, lambda member: member not in absent and member not in self._distrusted))
+
+    def is_idle(self, absent: Collection[NodeId] = ()) -> bool:
+        """Whether all members but the `absent` have all of the log, know that it is committed, and wait for nothing."""
         last = self._log.last_index
         return (
             self.transferee == NO_NODE
@@ -342,7 +356,8 @@ class Leader:
             and self._log.committed == last
             and all(
                 each.state is ProgressState.REPLICATE and each.match == each.commit_sent == last
-                for each in self.followers.values()
+                for member, each in self.followers.items()
+                if member not in absent
             )
         )
 
@@ -359,6 +374,7 @@ class Leader:
         """End the rest: a majority has one election timeout from now on to answer."""
         self._ticks = self._quorum_ticks = 0
         self.heartbeat(now_ms)
+        self._waking_round = self._rounds.newest
 
     def hear_pulse(self, member: NodeId) -> None:
         """A follower's pulse has come: it counts for the check of the quorum, but as no answer to any round."""

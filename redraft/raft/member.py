@@ -26,7 +26,7 @@ Resting. A leader with nothing to say may tell its group so, instead of a heartb
 leader's whole log then rests as well: it does not answer, and no tick is needed. That saves work and decides nothing: a
 leader at rest has no lease and finds out whether it still leads when it is asked for something, and a follower at rest
 votes as any other. The driver wakes a member (`wake`) before it hands anything to it, and when the leader's node is not
-heard any more.
+heard any more. A leader may rest without members that are absent; the driver wakes it when they are back.
 
 What this leaves out: proposals and reads on followers are refused; the driver asks the leader.
 
@@ -213,6 +213,8 @@ class RaftNode:
     def tick(self, now_ms: int) -> None:
         """A tick of the group's clock has passed; it is `now_ms`."""
         if self.leader is not None:
+            if self.rests:
+                return  # a heartbeat now would be answered, and a late answer would end the rest
             if not self.leader.tick(now_ms):
                 self._become_follower(self.term, NO_NODE)
             elif self.conf.auto_leave and self.leader.may_change():
@@ -253,10 +255,11 @@ class RaftNode:
             patience_ticks = self._config.election_ticks + FIRST_TICKS if is_first else patience_ticks + OTHERS_TICKS
         return patience_ticks + (self._config.election_ticks if hesitates else 0)
 
-    def may_rest(self) -> bool:
-        """Whether this member leads, and its group waits for nothing."""
+    def may_rest(self, absent: Collection[NodeId] = ()) -> bool:
+        """Whether this member leads, and its group waits for nothing but `absent` members that it can do without. The
+        driver wakes it when one of those is back."""
         log, leader = self._log, self.leader
-        is_done = leader is not None and leader.may_rest() and not (self.has_ready() or self.conf.outgoing)
+        is_done = leader is not None and leader.may_rest(absent) and not (self.has_ready() or self.conf.outgoing)
         return is_done and self._applied == log.stable == log.last_index and not self.waits_for_forgetful()
 
     def rest(self) -> None:

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections import deque
+from itertools import permutations
+
 import pytest
 
 from redraft.cluster.slot_moves import MoveSlots
 from redraft.ids import GroupId, NodeId
 from redraft.node.peers import Frame, decode_frame
+from redraft.node.resting import LEAST_IDLE_TICKS
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import WorldOfFour, know_each_other
@@ -320,3 +324,97 @@ def test_a_follower_that_wakes_just_as_its_leader_begins_to_rest_has_the_leader_
     fleet.settle()
     fleet.pass_time(2000)
     assert [side.shard.raft.term for side in (leader, *followers)] == [term] * 3
+
+
+def fall_silent(fleet: Fleet, node: int) -> None:
+    """Its links are there, and nothing comes over them."""
+    fleet.frames.clear()
+    fleet.down.add(NodeId(node))
+
+
+def test_only_the_shards_that_a_dead_node_led_wake(fleet: Fleet) -> None:
+    fleet.kill(3)
+    for _ in range(10):
+        fleet.pass_time(RAFT_TICK_MS)
+        assert resting(fleet) == {1: [1, 3], 2: [1, 3]}
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_shards_rest_without_a_node_and_it_gets_what_it_has_missed_when_it_is_back(
+    fleet: Fleet, is_silent: bool
+) -> None:
+    """Nobody asks for anything once it is back."""
+    fall_silent(fleet, 3) if is_silent else fleet.kill(3)
+    fleet.pass_time(2000)
+    assert say(fleet, fleet[1].connect(), *[f"SET {key} new" for key in KEYS]) == [b"OK"] * 4
+    fleet.pass_time(ALL_REST)
+    assert resting(fleet) == {1: [1, 2, 3], 2: [1, 2, 3]}
+    fleet.down.clear() if is_silent else fleet.start(3)
+    fleet.pass_time(6 * RAFT_TICK_MS)
+    assert [len(side.shard.keyspace.databases[0]) for side in fleet[3].node.sides] == [1] * 4
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_a_leader_that_rests_without_one_node_gives_up_when_the_other_goes(fleet: Fleet, is_silent: bool) -> None:
+    fleet.kill(3)
+    fleet.pass_time(2000 + ALL_REST)
+    assert resting(fleet)[2] == [1, 2, 3]
+    fall_silent(fleet, 1) if is_silent else fleet.kill(1)
+    fleet.pass_time(3000)
+    assert [side.shard.raft.leader for side in fleet[2].node.sides] == [None] * 4
+    assert resting(fleet) == {2: []}
+
+
+def test_a_node_that_is_back_just_as_a_shard_begins_to_rest_gets_what_it_has_missed(fleet: Fleet) -> None:
+    """The leader has announced the rest, and ticks skip its side only from the next one on."""
+    fall_silent(fleet, 3)
+    fleet.pass_time(2000)
+    assert say(fleet, fleet[2].connect(), f"SET {KEYS[1]} new") == [b"OK"]
+    leader = fleet[2].node.sides[1]
+    for _ in range(ALL_REST // RAFT_TICK_MS):
+        if not leader.shard.raft.rests:
+            fleet.pass_time(RAFT_TICK_MS)
+    assert (leader.shard.raft.rests, leader.rests) == (True, False)
+    fleet.down.clear()
+    fleet[2].node.incoming.receive_frame(NodeId(3), Frame())
+    fleet.pass_time(3 * RAFT_TICK_MS)
+    assert len(fleet[3].node.sides[1].shard.keyspace.databases[0]) == 1
+
+
+@pytest.mark.parametrize(("delay_ticks", "patience_ticks"), [(2, PATIENCE_TICKS), (3, LEAST_IDLE_TICKS)])
+def test_shards_come_to_rest_though_frames_take_several_ticks(
+    fleet: Fleet, delay_ticks: int, patience_ticks: int
+) -> None:
+    """So it is between regions, and among nodes that have too many shards awake."""
+    for world in fleet.worlds.values():
+        world.node.resting.patience_ticks = patience_ticks
+    for place, node in enumerate(leaders(fleet)):
+        fleet[node].node.sides[place].stir()
+    under_way = deque([[] for _ in range(delay_ticks)])
+    seen = []
+    for _ in range(60):
+        fleet.frames = under_way.popleft()
+        fleet.tick_all()
+        sent, fleet.frames = fleet.frames, []
+        for world in fleet.worlds.values():
+            world.clock.ns += RAFT_TICK_MS * 1_000_000
+            world.node.raft_tick()
+        fleet.tick_all()
+        under_way.append(sent + fleet.frames)
+        seen.append(resting(fleet))
+    assert seen[30:] == [{1: [1, 2, 3], 2: [1, 2, 3], 3: [1, 2, 3]}] * 30
+
+
+@pytest.mark.parametrize("cuts", ["21 23", "12 32", "21 32", "13 31", "31 32 21", "31 32 13 23 12"])
+def test_no_shard_is_left_without_a_leader_behind_a_cut(fleet: Fleet, cuts: str) -> None:
+    """Frames are lost one way or both, from the first digit's node to the second's, and nobody asks for anything. Where
+    two nodes hear each other, each shard is led by one that hears another. (tikv#16429.)"""
+    lost = {(NodeId(int(sender)), NodeId(int(to))) for sender, to in cuts.split()}
+    paired = {node for node, to in permutations(fleet.worlds, 2) if not {(node, to), (to, node)} & lost}
+    fleet.cuts |= lost
+    fleet.pass_time(4000)
+    assert not paired or {*leaders(fleet)} <= paired
+    fleet.cuts.clear()
+    fleet.pass_time(4000)
+    assert 0 not in leaders(fleet)
+    assert resting(fleet) == {1: [1, 2, 3], 2: [1, 2, 3], 3: [1, 2, 3]}
