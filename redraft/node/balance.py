@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from redraft.cluster.spread import homes
 from redraft.ids import NO_NODE
+from redraft.node.rota import Rota
 from redraft.raft.errors import RaftError
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ SETTLED_NS = 10_000_000_000
 """How long a node leads a shard before it hands that over, and how long it waits until it tries again."""
 
 LOOK_TICKS = 5
-"""Raft ticks between two checks of all shards."""
+"""Raft ticks between two checks of the shards; those that rest are checked in turns."""
 
 
 class Side(Protocol):
@@ -58,6 +59,9 @@ class Host(Protocol):
     config: ConfigGroup
 
     @property
+    def awake(self) -> Sequence[Side]: ...
+
+    @property
     def sides(self) -> Sequence[Side]: ...
 
 
@@ -67,6 +71,7 @@ class Balance:
     def __init__(self, node: Host) -> None:
         self._node = node
         self._ticks = 0
+        self._rota = Rota()
         self._since_ns: dict[GroupId, int] = {}
         """Since when this node leads each shard, or has tried to hand it over last."""
         self._homes: tuple[int, dict[NodeId, dict[GroupId, NodeId]]] = (0, {})
@@ -89,7 +94,7 @@ class Balance:
         if self._ticks or len(self._node.sides) == 1:
             return
         now_ns = self._node.clock.monotonic_ns()
-        for side in self._node.sides:
+        for side in self._rota.take(self._node.sides, self._node.awake):
             group, raft = side.shard.group, side.shard.raft
             if raft.leader is None and raft.leader_id != NO_NODE:
                 raft.successor = self.homes(raft.leader_id).get(group, NO_NODE)
@@ -103,8 +108,9 @@ class Balance:
         """Hand a shard that this node leads over to its home, if the home is up to date and its clock is right."""
         raft = side.shard.raft
         home = self.homes().get(side.shard.group, raft.id)
-        is_ready = any(heir == home and match >= raft.commit_index for match, heir in side.leadership.heirs(raft))
-        if home == raft.id or not is_ready or side.clocks.is_off(home):
+        if home == raft.id or side.clocks.is_off(home):
+            return
+        if not any(heir == home and match >= raft.commit_index for match, heir in side.leadership.heirs(raft)):
             return
         log.info("shard %d: node %d is to lead, so that leaders are spread", side.shard.group, home)
         with suppress(RaftError):

@@ -70,6 +70,9 @@ class Host(Protocol):
     def id(self) -> NodeId: ...
 
     @property
+    def awake(self) -> Sequence[Side]: ...
+
+    @property
     def sides(self) -> Sequence[Side]: ...
 
 
@@ -83,6 +86,10 @@ class DiskWatch:
         self._is_to_flush = False
         """Whether a flush would make room."""
         self._was_any_full = False
+        self._unflushed: dict[Side, int] = {}
+        """What each shard had logged since its last flush when it was last looked at; one that rests logs no more."""
+        self._unflushed_bytes = 0
+        """The sum of those."""
 
     def tick(self) -> None:
         """A Raft tick: see whether the shards that are led here may take writes that need room."""
@@ -99,15 +106,30 @@ class DiskWatch:
         reserve += self.is_full * reserve // 4  # hysteresis, so that `is_full` does not flap
         if not reserve or free > reserve + FAR_FROM_IT * len(node.sides) * node.settings.flush_log_bytes:
             self.is_full = False
+            self._unflushed.clear()
             return
-        unflushed = sum([side.shard.logged_bytes_since_flush for side in node.sides])
-        was_full, self.is_full = self.is_full, free < reserve + unflushed + node.process.log_bytes()
+        needed = reserve + node.process.log_bytes()
+        if not self._unflushed:
+            self._unflushed_bytes = 0
+        elif free >= needed + self._count_unflushed(node.awake):
+            self.is_full = self._is_to_flush = False
+            return
+        unflushed = self._count_unflushed(node.sides)
+        was_full, self.is_full = self.is_full, free < needed + unflushed
         self._is_to_flush = self.is_full and (self._is_to_flush or not was_full or unflushed > whole // WORTH_A_FLUSH)
         if self._is_to_flush and free > reserve // 2 + unflushed:  # else the flush might take the last of the disk
             self._is_to_flush = False
             for side in node.sides:
                 if side.shard.raft.first_index <= side.shard.raft.last_index:  # else it keeps no log
                     side.flusher.request()
+
+    def _count_unflushed(self, sides: Sequence[Side]) -> int:
+        """Look at some shards again; at least as much as all have logged since their last flushes."""
+        for side in sides:
+            logged_bytes = side.shard.logged_bytes_since_flush
+            self._unflushed_bytes += logged_bytes - self._unflushed.get(side, 0)
+            self._unflushed[side] = logged_bytes
+        return self._unflushed_bytes
 
     def _full(self) -> frozenset[NodeId]:
         """The nodes whose disks are nearly full, as far as they have said so."""

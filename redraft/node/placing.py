@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from msgspec import structs
 
-from redraft.cluster.changes import Announce, Cleared, Drop, Found, Left, Rise
+from redraft.cluster.changes import Announce, Cleared, Drop, Found, Left, Place, Rise
 from redraft.cluster.placement import HandOver, next_step, next_step_of_shard
 from redraft.cluster.plan import next_place
 from redraft.cluster.records import NodeRecord, ShardRecord
@@ -39,6 +39,7 @@ from redraft.cluster.words import change_in_words, members_in_words
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, GroupId, NodeId, Term, group_name
 from redraft.levels import FIRST, REPLICAS
+from redraft.node.rota import Rota
 from redraft.raft.errors import RaftError
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
 from redraft.raft.messages import ConfState
@@ -149,6 +150,11 @@ class Placing:
         """The shards that each node is taken out of, or has not let go of yet."""
         self._leavers_of = 0
         """The version of the config table from which `_leavers` was computed."""
+        self._tell_rota, self._let_go_rota = Rota(), Rota()
+        self._let_go_version = 0
+        """The table version against which all shards were last checked for those to let go of."""
+        self._plan: tuple[object, Place | None] = None, None
+        """What the next change of a shard's nodes was last computed from, and that change."""
         self._silent_since_ns: dict[NodeId, int] = {}
         """Since when this node, which leads the config group, has not heard others."""
 
@@ -198,13 +204,21 @@ class Placing:
         """Have the next replica moved that is not where it should be, if few are on their way. Returns whether nothing
         needs to move."""
         node = self._node
-        place = next_place(node.config.table, gone, self.silent())
+        place = self._next_place(gone)
         moving = self._moving()
         # (A shard that is on its way to a node which is gone by now must be sent elsewhere, however many move.)
         if place is not None and len(moving - {place.group}) < MOST_MOVED and not node.changes.pending():
             log.info("%s", change_in_words(place))
             node.changes.ask(place, self._log_refusal)
         return place is None and not moving
+
+    def _next_place(self, gone: Collection[NodeId]) -> Place | None:
+        """The next change of a shard's nodes. To find it takes a look at all shards, so it is remembered."""
+        table, silent = self._node.config.table, self.silent()
+        made_of = table.version, frozenset(gone), silent
+        if self._plan[0] != made_of:
+            self._plan = made_of, next_place(table, gone, silent)
+        return self._plan[1]
 
     def _moving(self) -> set[GroupId]:
         """The shards that are on their way to other nodes. Where nobody leads nothing moves, and others need not wait
@@ -225,9 +239,9 @@ class Placing:
         self._silent_since_ns = {each: self._silent_since_ns.get(each, now_ns) for each in self.silent()}
         patience_ns = node.settings.node_gone_after * 1_000_000_000
         if node.config.table.copies and node.settings.auto_rebalance:
-            self.spread(
-                {each for each, since_ns in self._silent_since_ns.items() if 0 < patience_ns <= now_ns - since_ns}
-            )
+            gone = {each for each, since_ns in self._silent_since_ns.items() if 0 < patience_ns <= now_ns - since_ns}
+            if self._next_place(gone) is not None:
+                self.spread(gone)
 
     def _cut_links(self) -> None:
         """Cut the links from removed nodes, once they have had time to learn of their removal and answer their clients.
@@ -304,9 +318,10 @@ class Placing:
         node, table = self._node, self._node.config.table
         if not table.copies:
             return
+        in_turn: Sequence[Side] = ()
         if node.door.now >= self._tell_again_at:
             self._tell_again_at = node.door.now + TELL_AGAIN_TICKS
-            self._told_leads.clear()
+            in_turn = self._tell_rota.take(node.sides)
         if self._leavers_of != table.version:
             self._leavers_of, self._leavers = table.version, {}
             for side in node.sides:
@@ -314,7 +329,7 @@ class Placing:
                     for peer in (*record.leaving, *record.left):
                         self._leavers.setdefault(peer, []).append(side)
         for peer in node.peers.linked_to():
-            again, told = self._leavers.get(peer, []), self._told_leads.get(peer)
+            again, told = [*in_turn, *self._leavers.get(peer, ())], self._told_leads.get(peer)
             sides = node.sides if told is None else [*node.awake, *again] if again else node.awake
             told = self._told_leads.setdefault(peer, {})
             for side in again:
@@ -336,8 +351,10 @@ class Placing:
 
     def _let_go(self) -> None:
         """Let go of the shards that this node was taken out of, and say so."""
-        node = self._node
-        for side in node.sides:
+        node, version = self._node, self._node.config.table.version
+        sides = self._let_go_rota.take(node.sides, node.awake) if self._let_go_version == version else node.sides
+        self._let_go_version = version
+        for side in sides:
             group = side.shard.group
             record = node.config.table.shards.get(group)
             if record is None or group in self._letting_go:

@@ -88,6 +88,8 @@ class Splitting:
             return
         now_ms = node.monotonic_ms()
         passed_ms, self._looked_ms = now_ms - self._looked_ms, now_ms
+        if not (node.settings.auto_split or node.settings.auto_split_load or self._loads):
+            return
         may_ask = not (table.level < MOVES or table.moves or table.recovery or node.changes.pending())
         for side in node.sides:
             record, group = table.shards.get(side.shard.group), side.shard.group
@@ -113,6 +115,8 @@ class Splitting:
         """How a shard is to be divided that has too much to do."""
         limit, executor = self._node.settings.auto_split_load, side.shard.executor
         load = self._loads.setdefault(side.shard.group, Load())
+        if not limit:
+            del self._loads[side.shard.group]  # this check still ends its sample
         done, load.commands = executor.commands - load.commands, executor.commands
         is_busy = bool(limit) and side.serves and done * 1000 > limit * passed_ms > 0
         load.busy_looks = load.busy_looks + 1 if is_busy else 0

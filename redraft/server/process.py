@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from redraft.errors import StorageError
 from redraft.node.node import Node
 from redraft.node.process_facts import Fsyncs
+from redraft.node.rota import Rota
 from redraft.server.disk import DiskRoom
 from redraft.server.garbage import collect_young
 from redraft.server.persistence import Persistence
@@ -78,6 +79,9 @@ class SystemProcess:
         """Whether keys were still to be put in order when memory was given back, which frees some more later."""
         self._shrunk = 0
         """The position of the first of the shards that were shrunk last."""
+        self._rota = Rota()
+        self._shard_bytes: dict[int, int] = {}
+        """What the keys of each shard took when it was last looked at, by its place."""
         self._statm_fd = -1
         """Kept open: to look at memory takes no descriptor then, when there may be none left."""
         self.rss_bytes()
@@ -181,11 +185,12 @@ class SystemProcess:
         node.statistics.sample(node.clock.monotonic_ns() // 1_000_000, node.observer.commands_processed())
         self._disk.look()
         self.peak_rss_bytes = max(self.peak_rss_bytes, self.rss_bytes())
-        keyspaces = [side.shard.keyspace for side in node.sides]
-        self._shrunk = (self._shrunk + SHRUNK_SHARDS) % max(SHRUNK_SHARDS, len(keyspaces))
-        for keyspace in keyspaces[self._shrunk : self._shrunk + SHRUNK_SHARDS]:
-            keyspace.shrink()
-        held = sum(keyspace.memory_bytes() for keyspace in keyspaces)
+        self._shrunk = (self._shrunk + SHRUNK_SHARDS) % max(SHRUNK_SHARDS, len(node.sides))
+        for side in node.sides[self._shrunk : self._shrunk + SHRUNK_SHARDS]:
+            side.shard.keyspace.shrink()
+        sides = self._rota.take(node.sides, node.awake) if self._shard_bytes else node.sides
+        self._shard_bytes.update((side.place, side.shard.keyspace.memory_bytes()) for side in sides)
+        keyspaces, held = [side.shard.keyspace for side in sides], sum(self._shard_bytes.values())
         self._held_bytes = max(self._held_bytes, held)
         flushes = node.flusher.flushes
         if any(keyspace.graveyard for keyspace in keyspaces):
