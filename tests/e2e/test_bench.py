@@ -67,6 +67,17 @@ def test_the_bench_tool_compares_numbers_of_processes(tmp_path: Path) -> None:
     assert all(each["requests"] > 0 and each["cpu_us"][0] > 0 for each in found)
 
 
+def test_the_bench_tool_measures_shards_that_rest(tmp_path: Path) -> None:
+    written = tmp_path / "idle.json"
+    options = ["--only", "shards", "--shards", "6", "--seconds", "0.5", "--json", written]
+    command = [sys.executable, BENCH.with_name("bench-idle"), *options]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=RUN_SECONDS, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    found = json.loads(written.read_text())
+    assert found["shards_of_the_dead"] >= 2
+    assert all(found[name] > 0 for name in ("many_shards_cpu_percent", "many_shards_pulse_mb", "all_serve_again_s"))
+
+
 def test_the_bench_tool_counts_as_many_bytecodes_each_time() -> None:
     """But for one in a hundred: some of the code goes by the time that has passed."""
     command = [sys.executable, BENCH.with_name("bench-bytecodes"), "--tests", "GET", "--clients", "1"]
