@@ -278,6 +278,10 @@ class Resting:
         beat_ticks = BEAT_MS // self._node.settings.heartbeat_interval
         return max(self._election_ticks(), 2 * beat_ticks + 1)
 
+    def is_absent(self, peer: NodeId) -> bool:
+        """Whether nothing has come from another node since it fell silent or lost a link."""
+        return peer not in self._present
+
     def _absent_from(self, raft: RaftNode) -> Collection[NodeId]:
         """The followers of a leader here whose nodes are absent."""
         return () if raft.leader is None else raft.leader.followers.keys() - self._present

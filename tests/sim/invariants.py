@@ -15,7 +15,7 @@ After every event, for the node that it was about:
 * no lease overlaps another leader's lease, and whoever has a lease has all that was ever committed (not in runs whose
   clocks drift by more than is stated);
 * a leader that reads on the strength of its lease has applied all that any node has (the same);
-* who rests with its leader has all that the leader has;
+* who rests with its leader has all that the leader has, unless the leader knows that it is absent;
 * where there is load and nothing else, the lead stays where it is;
 * nobody is out of the config table, and so stops, who votes in a group still;
 * the Raft core's `check()`.
@@ -313,12 +313,13 @@ class Invariants:
             self._require_all_there(machine, group, raft)
 
     def _require_all_there(self, machine: Machine, group: GroupId, raft: RaftNode) -> None:
-        """Who rests with its leader has what that has: nobody would bring it the rest."""
+        """Who rests with its leader has what that has: nobody would bring it the rest. (A leader wakes when a member
+        is back that was absent.)"""
         leading = self._cluster.machine_of(raft.leader_id)
         leader = dict(leading.rafts()).get(group) if leading is not None and leading.up else None
         if leading is None or leader is None or not leading.side(group).rests:
             return
-        if leader.term == raft.term and leader.conf.has(machine.id):
+        if leader.term == raft.term and leader.conf.has(machine.id) and not leading.node.resting.is_absent(machine.id):
             ends = [(each.commit_index, each.last_index) for each in (raft, leader)]
             require(ends[0] == ends[1], f"group {group}: node {machine.id} rests with {ends[0]}, its leader {ends[1]}")
 

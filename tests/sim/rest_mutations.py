@@ -21,6 +21,7 @@ OF_REST = (
     ), shards=4, only="rest"),
     Mutation("rests-without-all", "a member rests although it lacks entries", (
         ("raft/leader.py", "each.state is ProgressState.REPLICATE and each.match == each.commit_sent == last", "True"),
+        ("raft/leader.py", "each.active and each.round >= self._waking_round", "each.active"),
         ("raft/member.py", "self.rests = has_all and not", "self.rests = not"),
     ), shards=4, only="break"),
 )  # fmt: skip
