@@ -9,6 +9,7 @@ from redraft.cluster.words import slots_in_words
 
 if TYPE_CHECKING:
     from redraft.cluster.config_group import ConfigGroup
+    from redraft.node.abridging import Abridging
     from redraft.node.clocks import Clocks
     from redraft.node.flusher import Flusher
     from redraft.node.incoming import Incoming
@@ -28,6 +29,7 @@ class Side(Protocol):
 class Host(Protocol):
     """What this module needs from the node."""
 
+    abridging: Abridging
     clocks: Clocks
     config: ConfigGroup
     flusher: Flusher
@@ -73,6 +75,8 @@ def shards(node: Host) -> dict[str, Any]:
     lines["slot_moves"] = len(table.moves)
     lines["slot_move_last_pause_usec"] = table.last_pause_us()
     lines["slot_move_longest_pause_usec"] = max(table.pauses_us(), default=0)
+    lines["slot_move_spared_bytes"] = node.abridging.spared_bytes
+    lines["slot_move_misses"] = node.abridging.misses
     for side, slots in zip(node.sides, node.slot_map.ranges(), strict=True):
         statistics = side.shard.statistics()
         fields = ",".join(f"{name}={value}" for name, value in statistics.items() if name != "group")

@@ -98,6 +98,9 @@ class Host(Protocol):
     steady_ms: int
 
     @property
+    def awake(self) -> Sequence[Side]: ...
+
+    @property
     def sides(self) -> Sequence[Side]: ...
 
     def follow_slots(self) -> None: ...

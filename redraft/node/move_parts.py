@@ -25,7 +25,7 @@ QUIET_FACTOR = 4
 """Parts are this many times larger at a nearly idle node, since each entry costs each replica an fsync."""
 NEVER_LARGE = 1 << 62
 
-Place = tuple[bytes, bytes]
+NamedKey = tuple[bytes, bytes]
 """The number of a database, and the name of a key in it."""
 
 
@@ -33,7 +33,7 @@ class Copy:
     """All keys of some slots, as they are when each part is asked for."""
 
     def __init__(
-        self, keyspace: Keyspace, slots: SlotRanges, changed: Collection[Place], *, divides: bool,
+        self, keyspace: Keyspace, slots: SlotRanges, changed: Collection[NamedKey], *, divides: bool,
         is_quiet: Callable[[], bool],
     ) -> None:  # fmt: skip
         """`slots` must be in ascending order, since one cursor goes through all of them. `changed` are the keys that
@@ -80,18 +80,18 @@ class Copy:
 
 
 def parts(
-    keyspace: Keyspace, places: Iterable[Place], changed: Collection[Place], now_ms: int, *, divides: bool,
+    keyspace: Keyspace, keys: Iterable[NamedKey], changed: Collection[NamedKey], now_ms: int, *, divides: bool,
     is_quiet: Callable[[], bool],
 ) -> Iterator[list[bytes]]:  # fmt: skip
     """Keys with their records, as they are when each part is asked for: a number, a name and a record for each. The
     other arguments are those of `Copy`."""
     part: list[bytes] = []
     size, factor = 0, 1
-    for place in places:
-        for number, key, record in _records(keyspace, place, changed, now_ms, divides):
+    for named in keys:
+        for number, key, record in _records(keyspace, named, changed, now_ms, divides):
             part += number, key, record
             size += len(key) + len(record)
-            if size >= factor * PART_BYTES or len(part) >= 3 * factor * PART_KEYS or number != place[0]:
+            if size >= factor * PART_BYTES or len(part) >= 3 * factor * PART_KEYS or number != named[0]:
                 yield part
                 part, size, factor = [], 0, QUIET_FACTOR if is_quiet() else 1
     if part:
@@ -99,23 +99,23 @@ def parts(
 
 
 def _records(
-    keyspace: Keyspace, place: Place, changed: Collection[Place], now_ms: int, divides: bool
+    keyspace: Keyspace, named: NamedKey, changed: Collection[NamedKey], now_ms: int, divides: bool
 ) -> Iterable[tuple[bytes, bytes, bytes]]:
-    number, key = place
+    number, key = named
     database = keyspace.receipts if number == RECEIPTS else keyspace.database(int(number))
     value, deadline_ms = database.peek(key), database.deadlines.get(key)
     if value is None or (deadline_ms is not None and deadline_ms <= now_ms):
         return ((number, key, b""),)
     if (len(value) if type(value) is bytes else value_bytes(value)) <= PART_BYTES or not divides or number == RECEIPTS:
         return ((number, key, codec.encode(value, deadline_ms)),)
-    return ((each.database, key, each.records[0]) for _, each in _portions(database, place, changed))
+    return ((each.database, key, each.records[0]) for _, each in _portions(database, named, changed))
 
 
-def _portions(database: Database, place: Place, changed: Collection[Place]) -> Iterator[tuple[Portion, Bulk]]:
+def _portions(database: Database, named: NamedKey, changed: Collection[NamedKey]) -> Iterator[tuple[Portion, Bulk]]:
     """A large value in portions, until it changes."""
-    value = database.peek(place[1])
-    for portion in () if value is None else bulk.portions(*place, value, PART_KEYS, PART_BYTES):
-        found = None if portion.start and place in changed else bulk.maybe_portion(database, portion)
+    value = database.peek(named[1])
+    for portion in () if value is None else bulk.portions(*named, value, PART_KEYS, PART_BYTES):
+        found = None if portion.start and named in changed else bulk.maybe_portion(database, portion)
         if found is None:
             return
         yield portion, found

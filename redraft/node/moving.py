@@ -19,6 +19,7 @@ from redraft.node.long_pauses import LongPauses
 from redraft.node.move_carrier import FOR_GOOD, Carrier, Host, Progress, is_sealed
 from redraft.node.move_pace import FULL_HASTE, MovePace
 from redraft.node.move_parts import QUIET_FACTOR
+from redraft.node.rota import Rota
 from redraft.node.slot_map import place_of
 from redraft.node.talks import Said, Side, Steps, Talk, leads
 from redraft.resp.encoder import encode
@@ -49,6 +50,7 @@ class Moving:
         self._clearing: dict[GroupId, Talk] = {}
         self._pace = MovePace(node.settings)
         self._pauses = LongPauses()
+        self._rota = Rota()
         self._stepped_ms = -1
         """The start of the last tick that worked on moves."""
         self.is_held_up = False
@@ -70,7 +72,7 @@ class Moving:
             for number, talk in list(self._talks.items()):
                 if has_turn or self.progress[number].haste >= FULL_HASTE:
                     talk.step()
-            for talk in list(self._clearing.values()) if has_turn else ():
+            for talk in list(self._clearing.values()) if has_turn and not node.config.table.recovery else ():
                 talk.step()
 
     def tick(self) -> None:
@@ -134,7 +136,7 @@ class Moving:
         for group in [group for group, talk in self._clearing.items() if talk.is_over]:
             del self._clearing[group]
         table = self._node.config.table
-        for side in self._node.sides:
+        for side in self._rota.take(self._node.sides, self._node.awake):
             ownership = side.shard.keyspace.ownership
             if ownership is None or side.shard.raft.leader is None or side.shard.group in self._clearing:
                 continue

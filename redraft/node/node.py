@@ -185,8 +185,7 @@ class Node(Side):
                 part.tick()
             if self.switch is not None:
                 self.switch.tick()
-                if self.config.table.last_move:
-                    self.moving.tick()
+                self.moving.tick()
             for follower in (self.door, self.memory, self.disk_watch, self.liveness, self.pace):
                 follower.tick()
             for side in self.awake:

@@ -165,7 +165,7 @@ def test_a_large_value_of_which_one_portion_is_missed_is_whole() -> None:
     fleet[1].node.sides[1].shard.keyspace.databases[0].put(key.encode(), other)
     move(fleet)
     finish_moves(fleet)
-    assert fleet[1].node.abridging.misses == 1
+    assert b"slot_move_misses:1\r\n" in fleet[1].connect()("INFO", "shards")
     assert say(fleet, fleet[1].connect(), f"GET {key}") == [TEXT.encode() * 600]
 
 
