@@ -173,6 +173,7 @@ class Node(Side):
             now_ms = self.monotonic_ms()
             if self.resting.tick():
                 self.awake = [side for side in self.awake if not side.rests]
+            self.resting.wake_needed()
             for side in self.awake:
                 side.visit()
                 side.clocks.tick()
@@ -242,7 +243,7 @@ class Node(Side):
         self.slices.check()
         assert all(side.plain == self.is_plain() for side in self.sides)
         if not self.loading:
-            for part in (self.config, self.turns, self.memory, self.slot_map, self.spreads, self.pools):
+            for part in (self.config, self.turns, self.memory, self.slot_map, self.spreads, self.pools, self.resting):
                 part.check()
             for side in self.sides:
                 side.check_parts()

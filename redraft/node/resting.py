@@ -144,11 +144,10 @@ class Resting:
         """The nodes from which something has come since they last fell silent or lost a link."""
 
     def tick(self) -> bool:
-        """A Raft tick: check which shards may rest and which nodes are silent. Returns whether a side in `Node.awake`
-        has begun to rest."""
+        """A Raft tick: check which shards may rest. Returns whether a side in `Node.awake` has begun to rest."""
         self.skip_ticks(1)
         node, begun = self._node, 0
-        if len(node.sides) == 1 or node.config.table.level < RESTING:
+        if not self._has_rests():
             return False
         is_full, patience_ticks = self._is_full(), self.patience_ticks
         if len(node.awake) > MANY_AWAKE:
@@ -168,14 +167,28 @@ class Resting:
                 and not (_has_work(side, SOON_MS) or (is_full and side.evictable_bytes()))
             ):
                 raft.rest()
-        for side in node.sides if is_full else ():
+        return begun > 0
+
+    def _has_rests(self) -> bool:
+        return len(self._node.sides) > 1 and self._node.config.table.level >= RESTING
+
+    def wake_needed(self) -> None:
+        """Behind `tick`, when no side that rests is in `Node.awake` any more: wake those that must not rest."""
+        node = self._node
+        if not self._has_rests():
+            return
+        for side in node.sides if self._is_full() else ():
             if side.rests and side.shard.raft.leader is not None and side.evictable_bytes():
                 side.stir()
         for side in node.sides[1:] if node.sides[0].clocks.is_wrong else ():
             if side.shard.raft.leader is not None and not side.shard.raft.is_alone:
                 side.stir()  # it is to hand over, which it finds out only while it is awake (`clocks`)
         self._listen()
-        return begun > 0
+
+    def check(self) -> None:
+        """Assert the invariant."""
+        awake = [side.shard.group for side in self._node.awake]
+        assert sorted(awake) == [side.shard.group for side in self._node.sides if not side.rests]
 
     def _is_outside(self, side: Side, patience_ticks: int) -> bool:
         """Whether this node has nothing of a shard, knows who leads it, and has nothing to ask there."""

@@ -418,3 +418,16 @@ def test_no_shard_is_left_without_a_leader_behind_a_cut(fleet: Fleet, cuts: str)
     fleet.pass_time(4000)
     assert 0 not in leaders(fleet)
     assert resting(fleet) == {1: [1, 2, 3], 2: [1, 2, 3], 3: [1, 2, 3]}
+
+
+def test_a_shard_that_is_woken_in_the_tick_in_which_it_begins_to_rest_has_one_tick_at_a_time(fleet: Fleet) -> None:
+    """With two, what its member has promised a leader would run out in half the time."""
+    node = fleet[2].node
+    side = node.sides[1]
+    say(fleet, fleet[2].connect(), f"SET {KEYS[1]} v")
+    while not side.shard.raft.rests:
+        fleet.pass_time(RAFT_TICK_MS)
+    assert not side.rests
+    node.settings.maxmemory_policy, node.settings.maxmemory = "allkeys-lru", 1
+    node.raft_tick()
+    assert node.awake.count(side) == 1
