@@ -28,6 +28,8 @@ leader.
 
 What this leaves out: which moves are carried out when (`moving`), what the parts hold (`move_parts`), and how nodes
 that hold both shards are spared the keys (`abridging`).
+
+The file is long because each step of a move must know how to go on after a failure of any earlier one.
 """
 
 from __future__ import annotations
