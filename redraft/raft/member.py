@@ -319,8 +319,16 @@ class RaftNode:
 
     def hear_of_leader(self, leader: NodeId, term: Term) -> None:
         """Learn of a leader that does not count this node as a member, so that requests can be sent there. This holds
-        until newer information arrives."""
-        if term >= self.term and self.leader is None:
+        until newer information arrives.
+
+        A member that stood for election before it heard of its removal may be in a later term than the group. It tells
+        the leader so, as it would answer a heartbeat: that costs one election, and else it would never know a leader.
+        """
+        if term < self.term:
+            if self.leader_id == NO_NODE:
+                self._elapsed_ticks = 0
+                self._tell_term(leader)
+        elif self.leader is None:
             if term > self.term:
                 self._become_follower(term, NO_NODE)
             self._hear_leader(leader, given_up=0)
@@ -794,9 +802,12 @@ class RaftNode:
         """Tell a leader or a pre-candidate of an earlier term about this one. Without that, a member that has a higher
         term and a majority that holds on to its leader would wait for each other for ever."""
         if isinstance(message, Append | Heartbeat | InstallSnapshot):
-            self._answer(AppendReply(self._config.id, message.sender, self.term, Index(0), 0, rejected=True))
+            self._tell_term(message.sender)
         elif isinstance(message, Vote) and message.pre:
             self._answer(VoteReply(self._config.id, message.sender, self.term, granted=False, pre=True))
+
+    def _tell_term(self, leader: NodeId) -> None:
+        self._answer(AppendReply(self._config.id, leader, self.term, Index(0), 0, rejected=True))
 
     def _hear_leader(self, leader: NodeId, given_up: int) -> None:
         if self.leader is not None:

@@ -8,7 +8,7 @@ from raft.cluster import Cluster
 from redraft.ids import NO_NODE, Index, NodeId, Term
 from redraft.raft.errors import NotCaughtUpError
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
-from redraft.raft.messages import OUTSIDE, AnyMessage, Append, AppendReply
+from redraft.raft.messages import OUTSIDE, AnyMessage, Append, AppendReply, HeartbeatReply
 from redraft.raft.progress import ProgressState
 
 ELECTION = 60
@@ -157,3 +157,19 @@ def test_a_leader_that_sends_something_takes_this_member_for_one_whatever_was_sa
     leader.propose(b"more")
     cluster.settle()
     assert not third.is_told_out
+
+
+def test_a_member_that_stood_in_vain_before_it_heard_of_its_removal_learns_who_leads() -> None:
+    """Its term is later than the group's, whose members ignored it, and a term never goes back (seed 456082)."""
+    cluster = grown(3)
+    third, first = cluster.members[NodeId(3)].raft, cluster.members[NodeId(1)].raft
+    change(cluster, ChangeKind.REMOVE, 3)
+    third.step(HeartbeatReply(NodeId(2), NodeId(3), Term(first.term + 2), 0))
+    cluster.settle()
+    cluster.members[NodeId(3)].let_go()
+    third.hear_of_leader(NodeId(1), first.term)
+    cluster.settle()
+    cluster.tick(4 * ELECTION)
+    (leader,) = [each.raft for each in cluster.members.values() if each.raft.leader is not None]
+    third.hear_of_leader(leader.id, leader.term)
+    assert third.leader_id == leader.id
