@@ -361,6 +361,8 @@ class Cluster:
                 sum(side.shard.raft.leader is not None and (side.serves or side.rests) for side in each) == 1
                 for each in sides
             )
+            # Also who has nothing of a shard must know where to send its clients' commands.
+            known = all(len({side.shard.raft.leader_id for side in each}) == 1 for each in sides)
             leaving = any(machine.node.config.table.leaving() for machine in there)
             # Who has left the group is of no account: it may have forgotten something when it let go.
             forgetful = any(
@@ -369,7 +371,7 @@ class Cluster:
                 for machine in there
                 for _, raft in machine.rafts()
             )
-            return agreed and served and len(versions) == 1 and not leaving and not forgetful
+            return agreed and served and known and len(versions) == 1 and not leaving and not forgetful
 
         self.run_until(agree, within_ns, "the nodes are not of one mind")
         for node in self.members():
