@@ -1,6 +1,6 @@
 """When Raft's clock ticks at one node, and which ticks need not wake the node.
 
-Theory. A tick lasts `heartbeat-interval` at least, counted from when the last one was taken: a promise to a leader is
+Theory. A tick lasts `heartbeat-interval` at least, counted from when the last one was begun: a promise to a leader is
 so many whole ticks, and two that come at once would shorten it. What a paused process has missed is not made up for.
 
 In an idle node most ticks do nothing. So it sleeps until one in which something is due (`Resting.ticks_to_due`). Those
@@ -56,9 +56,10 @@ class RaftClock:
         return self._node.settings.heartbeat_interval * 1_000_000
 
     def tick(self) -> None:
-        """Take a tick."""
+        """Take a tick. However long it lasts, half an interval is left for other work before the next."""
+        began_ns = self._node.clock.monotonic_ns()
         self._node.raft_tick()
-        self._ticked_ns = self._node.clock.monotonic_ns()
+        self._ticked_ns = max(began_ns, self._node.clock.monotonic_ns() - self._tick_ns // 2)
         self._ahead = 1
         self.next_ns = self._ticked_ns + self._tick_ns
 

@@ -3,7 +3,7 @@
 Theory. A shard in which nothing has happened for a while needs no heartbeats: what they tell is whether nodes live, and
 that is the same for all shards. So its leader has the group rest (`raft.member`), and Raft's ticks pass its side by at
 every member. It wakes when there is something to do there (`Node.stir`). A follower also wakes when its leader's node
-falls silent, or a link to it is opened or lost. That costs nothing while all nodes are there, and no shard is left
+falls silent, or a link to it is opened. That costs nothing while all nodes are there, and no shard is left
 without a leader behind a cut: a member that does not hear the leader's node wakes as a follower that has heard nothing.
 
 A node is *absent* from when it falls silent or loses a link, until its next frame. A leader rests without absent
@@ -269,9 +269,11 @@ class Resting:
         self._wake_leaders_of(peer)
 
     def on_link_lost(self, peer: NodeId) -> None:
-        """A link to a node, or from it, is gone."""
-        self._last_frame_at[peer] = self._ticks
-        self._on_absent(peer, 1)
+        """A link to a node, or from it, is gone. The shards that it leads rest for an election's time more, unless
+        it is heard again: they could not elect another leader before."""
+        as_if_heard_at = self._ticks + self._election_ticks() - self._patience_ticks() - 1
+        self._last_frame_at[peer] = min(as_if_heard_at, self._last_frame_at.get(peer, as_if_heard_at))
+        self._on_absent(peer)
 
     def _listen(self) -> None:
         """Wake the shards of a node that is silent, and not excused. Each member then waits for a random time, as if it
@@ -281,7 +283,11 @@ class Resting:
                 continue
             if not self._node.liveness.excuses(peer):
                 self._silent.add(peer)
-                self._on_absent(peer, self._election_ticks())
+                self._on_absent(peer)
+                for side in self._node.awake:
+                    if side.shard.raft.leader_id == peer:
+                        side.shard.raft.miss_leader(self._election_ticks())
+                self._wake_followers_of(peer, self._election_ticks())
 
     def _election_ticks(self) -> int:
         return self._node.settings.election_timeout // self._node.settings.heartbeat_interval
@@ -299,11 +305,9 @@ class Resting:
         """The followers of a leader here whose nodes are absent."""
         return () if raft.leader is None else raft.leader.followers.keys() - self._present
 
-    def _on_absent(self, peer: NodeId, silent_ticks: int) -> None:
-        """Wake the shards that cannot do without a node: those that it leads, and those that are led here and lack a
-        majority now."""
+    def _on_absent(self, peer: NodeId) -> None:
+        """Wake the shards that are led here, and lack a majority without a node."""
         self._present.discard(peer)
-        self._wake_followers_of(peer, silent_ticks)
         for side in self._node.sides:
             raft = side.shard.raft
             if raft.rests and raft.leader is not None and not raft.leader.can_do_without(self._absent_from(raft)):

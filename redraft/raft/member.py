@@ -126,6 +126,8 @@ class RaftNode:
         ticks = max(config.election_ticks, config.ticks_of(hard_state.promise_ms)) if may_have_promised else 0
         self._promise = Promise(hard_state.promise_ms, ticks)
         self._votes: dict[NodeId, bool] = {}
+        self._put_off: Vote | None = None
+        """The last request for a vote that was ignored for the leader's sake since this member woke."""
         self._messages: list[AnyMessage] = []
         self.had = Position()
         """The end of the log that this member had when it was taken out of the group. Members that have not heard of
@@ -290,8 +292,17 @@ class RaftNode:
             return
         self._elapsed_ticks = silent_ticks
         if self.leader_id != NO_NODE and not silent_ticks:
-            self._promise.hold_on(self._config.election_ticks)
+            self._promise.held_ticks, self._put_off = self._config.election_ticks, None
             self._answer(HeartbeatReply(self._config.id, self.leader_id, self.term, 0))
+
+    def miss_leader(self, silent_ticks: int) -> None:
+        """Nothing has come from the leader's node for so many ticks. A follower that was woken meanwhile holds on to
+        it no more, and answers the candidate that it has put off."""
+        if self._promise.held_ticks:
+            self._promise.held_ticks = 0
+            self._elapsed_ticks = max(self._elapsed_ticks, silent_ticks)
+            if self._put_off is not None:
+                self.step(self._put_off)
 
     def reconfigure(self, config: RaftConfig) -> None:
         """Use other timeouts from now on. What was promised under the earlier ones is kept."""
@@ -561,6 +572,7 @@ class RaftNode:
                 if message.sender == self.leader_id:
                     # It leads no more (it was started anew): no other sign of life from there holds for it.
                     self.leader_id = NO_NODE
+                self._put_off = message
                 return
             if not (isinstance(message, Vote | VoteReply) and message.pre and getattr(message, "granted", True)):
                 self._become_follower(message.term, NO_NODE)
@@ -687,7 +699,7 @@ class RaftNode:
 
     def _holds_on_to_leader(self) -> bool:
         """Whether this member has promised, by answering, not to vote for another leader yet."""
-        return self.leader is not None or self._promise.ticks > 0
+        return self.leader is not None or self._promise.ticks > 0 or self._promise.held_ticks > 0
 
     def _draw_timeout(self) -> None:
         self._elapsed_ticks = 0

@@ -18,7 +18,7 @@ from redraft.raft.messages import NO_HANDOVER
 class Promise:
     """The promise of one member."""
 
-    __slots__ = ("_given_up", "_no_handover_ticks", "called", "ms", "ticks")
+    __slots__ = ("_given_up", "_no_handover_ticks", "called", "held_ticks", "ms", "ticks")
 
     def __init__(self, ms: int, ticks: int) -> None:
         """A member has started that may have promised something `ms` long, which is over in `ticks`."""
@@ -26,6 +26,8 @@ class Promise:
         """The longest promise that may not have run out, by the settings that it was given under."""
         self.ticks = ticks
         """For how long this member votes for nobody else, whatever it hears of later terms meanwhile, and from whom."""
+        self.held_ticks = 0
+        """For how long it holds on to a leader that it has not heard since a rest. No lease rests on that."""
         self._no_handover_ticks = ticks
         """For how long it takes no part in a hand-over either: before it started, it may have answered a message which
         said that the hand-over was given up."""
@@ -37,15 +39,17 @@ class Promise:
     def tick(self, ticks: int = 1) -> None:
         """Time has passed."""
         self.ticks = max(0, self.ticks - ticks)
+        self.held_ticks = max(0, self.held_ticks - ticks)
         self._no_handover_ticks = max(0, self._no_handover_ticks - ticks)
 
     def begin_term(self) -> None:
         """Another leader's hand-overs are counted anew."""
-        self._given_up = 0
+        self._given_up = self.held_ticks = 0
         self.called = NO_HANDOVER
 
     def renew(self, config: RaftConfig, given_up: int) -> None:
         """A leader was heard, and will be answered."""
+        self.held_ticks = 0
         if self.ticks <= config.election_ticks:
             # What was promised by other settings has run out before this does.
             self.ticks = config.election_ticks
@@ -53,10 +57,6 @@ class Promise:
         self._given_up = max(self._given_up, given_up)
         if self.called < given_up:
             self.called = NO_HANDOVER
-
-    def hold_on(self, ticks: int) -> None:
-        """Keep the promise for at least `ticks` more: the leader is alive, though it says nothing."""
-        self.ticks = max(self.ticks, ticks)
 
     def prolong(self, ticks: int) -> None:
         """Extend the promise to at least `ticks`: the member may have answered a leader that it no longer remembers."""

@@ -157,3 +157,15 @@ def test_a_node_whose_leader_is_excused_takes_all_ticks(fleet: Fleet) -> None:
     assert follower.resting.ticks_to_due() > 1
     follower.liveness.on_pulse(NodeId(1), Pulse(1, 120, receiving=False, beliefs=[]))
     assert follower.resting.ticks_to_due() == 1
+
+
+@pytest.mark.parametrize(("takes_ms", "next_ms"), [(0, 50), (20, 50), (25, 50), (80, 105)])
+def test_what_a_tick_takes_is_part_of_its_interval(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, takes_ms: int, next_ms: int
+) -> None:
+    """Else all timeouts would be longer by as much at a node with many shards. Half an interval is left for clients."""
+    clock, node = fleet[2].clock, fleet[2].node
+    began_ns = clock.ns
+    monkeypatch.setattr(node, "raft_tick", lambda: setattr(clock, "ns", began_ns + takes_ms * MS))
+    node.raft_clock.tick()
+    assert node.raft_clock.next_ns == began_ns + next_ms * MS

@@ -133,7 +133,7 @@ def test_one_frame_each_way_renews_the_leases_of_all_shards_that_are_awake() -> 
 def test_when_a_leaders_node_dies_others_lead_its_shards(fleet: Fleet) -> None:
     """Nobody asks for anything meanwhile."""
     fleet.kill(2)
-    fleet.pass_time(2000)
+    fleet.pass_time(700)
     assert 0 not in leaders(fleet)
     assert 2 not in leaders(fleet)
 
@@ -145,6 +145,30 @@ def test_when_a_leaders_node_falls_silent_others_lead_its_shards(fleet: Fleet) -
     fleet.pass_time(2000)
     assert 2 not in leaders(fleet)
     assert 0 not in leaders(fleet)
+
+
+def test_a_request_does_not_put_off_the_election(fleet: Fleet) -> None:
+    """A follower that it wakes holds on to its leader only until that one's node has been silent for long enough."""
+    for node in (1, 3):
+        fleet[node].node.resting.on_frame(NodeId(2))
+    fleet.frames.clear()
+    fleet.down.add(fleet[2].id)
+    fleet.pass_time(900)
+    for node in (1, 3):
+        fleet[node].node.sides[1].stir()
+    fleet.pass_time(250)
+    assert leaders(fleet)[1] in (1, 3)
+
+
+def test_a_candidate_that_misses_the_leader_first_need_not_ask_twice(fleet: Fleet) -> None:
+    """The other follower has heard the dead node later, and answers as soon as it misses that one, too."""
+    fleet.frames.clear()
+    fleet.down.add(fleet[2].id)
+    first = fleet[1].node.sides[1].shard.raft.successor
+    fleet.pass_time(300)
+    fleet[4 - first].node.resting.on_frame(NodeId(2))
+    fleet.pass_time(1100)
+    assert leaders(fleet)[1] == first
 
 
 def test_a_leader_that_starts_again_is_not_waited_for(fleet: Fleet) -> None:
@@ -333,10 +357,15 @@ def fall_silent(fleet: Fleet, node: int) -> None:
 
 
 def test_only_the_shards_that_a_dead_node_led_wake(fleet: Fleet) -> None:
+    """They do so only when their election is near: a thousand would else fill a core while they wait."""
     fleet.kill(3)
-    for _ in range(10):
+    seen = []
+    for _ in range(15):
         fleet.pass_time(RAFT_TICK_MS)
-        assert resting(fleet) == {1: [1, 3], 2: [1, 3]}
+        if resting(fleet) not in seen:
+            seen.append(resting(fleet))
+    assert (seen[0], seen[-1]) == ({1: [1, 2, 3], 2: [1, 2, 3]}, {1: [1, 3], 2: [1, 3]})
+    assert all({1, 3} <= {*places} for each in seen for places in each.values())
 
 
 @pytest.mark.parametrize("is_silent", [False, True])

@@ -16,8 +16,7 @@ OF_REST = (
     Mutation("promise-ends-with-rest", "who wakes has promised its leader nothing", (
         ("raft/member.py", "        self._promise.tick(ticks)\n        if self.leader",
          "        self._promise.ticks = 0\n        if self.leader"),
-        ("raft/member.py", "self._promise.hold_on(self._config.election_ticks)\n            self._answer(",
-         "self._answer("),
+        ("raft/member.py", "self._put_off = self._config.election_ticks, None", "self._put_off = 0, None"),
     ), shards=4, only="rest"),
     Mutation("rests-without-all", "a member rests although it lacks entries", (
         ("raft/leader.py", "each.state is ProgressState.REPLICATE and each.match == each.commit_sent == last", "True"),
