@@ -130,6 +130,7 @@ def run(name: str, words: list[str]) -> int:
         how = parser.add_mutually_exclusive_group()
         how.add_argument("--into", type=int, default=2, metavar="PARTS", help="(default %(default)s)")
         how.add_argument("--at", type=int, metavar="SLOT", help="have the slots from this one on belong to another")
+        parser.add_argument("--again", action="store_true", help="also if its last split was just like this one")
     elif name == "merge":
         parser.add_argument("shard", type=int, help="the id of the shard that stays")
         parser.add_argument("other", type=int, help="the id of the one that gives it all its slots")
@@ -178,8 +179,7 @@ def run(name: str, words: list[str]) -> int:
     elif name == "diff":
         print("\n".join(answer) or "nothing has changed")
     elif name in ("move", "split", "merge"):
-        already = "is divided there already" if name == "split" else "has these slots already"
-        print("\n".join(map(ended_in_words, answer)) or f"shard {options.shard} {already}")
+        print("\n".join(map(ended_in_words, answer)) or f"shard {options.shard} {_already(name, options)}")
     elif name == "cancel":
         print(f"move {options.move} was cancelled: the slots {answer['slots']} are where they were")
     elif name == "rebalance":
@@ -201,6 +201,15 @@ def run(name: str, words: list[str]) -> int:
         for key, value in answer.items():
             print(f"{key}: {value}")
     return 0
+
+
+def _already(name: str, options: argparse.Namespace) -> str:
+    """Why a move, a split or a merge had nothing to do."""
+    if name != "split":
+        return "has these slots already"
+    if options.at is not None:
+        return "is divided there already"
+    return "is divided so already; to divide it once more, say --again"
 
 
 def _look(name: str, node: NodeClient, options: argparse.Namespace, tls: Tls | None) -> Any:
@@ -233,7 +242,7 @@ def _change(name: str, node: AnyNode, again: Reacher, options: argparse.Namespac
         return move(node, options.slots, options.shard, waits=not options.no_wait)
     if name == "split":
         how = ("INTO", str(options.into)) if options.at is None else ("AT", str(options.at))
-        return split(node, options.shard, *how)
+        return split(node, options.shard, *how, *(["AGAIN"] if options.again else []))
     if name == "merge":
         return all_done(wait(node, node("REDRAFT", "MERGE", str(options.shard), str(options.other))))
     if name == "moves":

@@ -15,7 +15,7 @@ from redraft.cli.client import NO_ANSWER, Asked, RefusedError, maps, pairs
 from redraft.cli.progress import ProgressLine, bar
 from redraft.cli.slot_weights import NEAR_LOAD, Reach, load_by_slot, told_by_slot
 from redraft.cluster.even_slots import SlotPlan, plan
-from redraft.cluster.slot_moves import HAVE_BEGUN
+from redraft.cluster.slot_moves import HAVE_BEGUN, IS_DIVIDED
 from redraft.cluster.words import slots_in_words
 from redraft.errors import UserError
 from redraft.ids import GroupId
@@ -48,21 +48,20 @@ def move(node: Asked, slots: str, shard: int, *, waits: bool) -> list[dict[str, 
 
 
 def split(node: Asked, shard: int, *how: str) -> list[dict[str, Any]]:
-    """Give slots of a shard to others; the moves that bring them there. Raises UserError."""
+    """Give slots of a shard to others; the moves that bring them there: none if it is divided so already. Raises
+    UserError."""
     last = pairs(node("REDRAFT", "TABLE")).get("last-move")
     after = () if last is None else ("AFTER", str(last))  # an older version may divide it twice if a node is lost
+    words = ("REDRAFT", "SPLIT", str(shard), *how, *after)
     try:
-        return all_done(wait(node, node("REDRAFT", "SPLIT", str(shard), *how, *after)))
+        numbers = node(*words)
     except RefusedError as error:
-        if last is None or HAVE_BEGUN not in str(error):
+        if IS_DIVIDED in str(error):
+            return []
+        if HAVE_BEGUN not in str(error):
             raise
-        refusal = error
-    # SPLIT was sent twice, since a node was lost, or somebody else has moved slots.
-    newer = {*pairs(node("REDRAFT", "TABLE"))["moves"], *(each["id"] for each in moves(node))}
-    begun = [each for each in wait(node, {number for number in newer if number > last}) if each["from"] == shard]
-    if not begun:
-        raise refusal
-    return all_done(begun)
+        numbers = node(*words)  # the node has heard of the newer moves by now, and knows whether they are this split's
+    return all_done(wait(node, numbers))
 
 
 def cancel(node: Asked, number: int) -> dict[str, Any]:

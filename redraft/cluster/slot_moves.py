@@ -98,6 +98,8 @@ class EndedMove(msgspec.Struct, frozen=True, array_like=True):
 
 HAVE_BEGUN = "slots have begun to move meanwhile: look again, and say it again"
 """The refusal of a split whose `last_move` is out of date."""
+IS_DIVIDED = "is divided so already"
+"""Part of the refusal of a split that repeats one that is over (`last_split`)."""
 Moves = Mapping[int, SlotMove]
 """The moves under way, by their numbers."""
 

@@ -51,7 +51,7 @@ USAGES = {
     "SHARDS": "",
     "SLOT-BYTES": "<first-slot> <last-slot>",
     "SLOT-KEYS": "<first-slot> <last-slot>",
-    "SPLIT": "<shard-id> [AT <slot>|INTO <parts>]",
+    "SPLIT": "<shard-id> [AT <slot>|INTO <parts>] [AGAIN] [AFTER <move>]",
     "STATUS": "",
     "TABLE": "[<version>]",
     "TRANSFER": "<node-id>",

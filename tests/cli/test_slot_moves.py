@@ -11,6 +11,7 @@ import pytest
 from redraft.cli import slot_moves, slot_weights
 from redraft.cli.client import NO_ANSWER, Asked, NodeClient, RefusedError
 from redraft.cli.slot_moves import cancel, ended_in_words, for_people, in_a_line, move, rebalance_slots, size
+from redraft.cluster.slot_moves import HAVE_BEGUN, IS_DIVIDED
 from redraft.errors import UserError
 
 HALVES = {1: [b"0-8191"], 2: [b"8192-16383"]}
@@ -58,7 +59,7 @@ class Cluster:
         if words[1] == "TABLE":
             shards = [flat({"id": group, "slots": slots}) for group, slots in self.slots.items()]
             nodes = [flat({"address": address}) for address in self.spent_us]
-            return flat({"nodes": nodes, "shards": shards, "moves": self.states[0][0]})
+            return flat({"nodes": nodes, "shards": shards, "moves": self.states[0][0], "last-move": 2})
         if words[1] == "MOVES":
             found = self.states.pop(0)[1] if len(self.states) > 1 else self.states[0][1]
             if isinstance(found, UserError):
@@ -127,6 +128,20 @@ def test_a_cancel_says_whether_it_came_in_time_also_when_asked_again() -> None:
     cluster.states = [([], [])]
     with pytest.raises(RefusedError, match="move 3 is over"):
         cancel(cast(NodeClient, cluster), 3)
+
+
+def test_a_split_that_is_made_already_is_no_error() -> None:
+    cluster = Cluster(([], []))
+    cluster.refusals["SPLIT"] = RefusedError(f"redraft: ERR shard 1 {IS_DIVIDED}")
+    assert slot_moves.split(cast(NodeClient, cluster), 1, "INTO", "2") == []
+
+
+def test_a_split_does_not_take_the_move_of_another_for_its_own() -> None:
+    cluster = Cluster(([], [row(3, "done")]))
+    cluster.refusals["SPLIT"] = RefusedError(f"redraft: ERR {HAVE_BEGUN}")
+    with pytest.raises(RefusedError, match=HAVE_BEGUN):
+        slot_moves.split(cast(NodeClient, cluster), 1, "INTO", "2")
+    assert cluster.asked == ["SPLIT 1 INTO 2 AFTER 2"] * 2
 
 
 def test_a_rebalance_tells_what_it_moves_and_moves_it(capsys: pytest.CaptureFixture[str]) -> None:

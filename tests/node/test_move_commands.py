@@ -106,6 +106,63 @@ def test_a_split_at_a_slot_can_be_said_again_while_it_goes_on_and_afterwards(fle
     assert len(fleet[3].node.config.table.shards) == 5
 
 
+@pytest.mark.parametrize(("line", "numbers"), [("REDRAFT SPLIT 2", [1]), ("REDRAFT SPLIT 2 INTO 4", [1, 2, 3])])
+def test_a_split_into_parts_is_made_once_unless_it_says_again(fleet: Fleet, line: str, numbers: list[int]) -> None:
+    assert ask(fleet, line) == numbers
+    while fleet[3].node.config.table.moves:
+        assert ask(fleet, line) == numbers
+        fleet.pass_time(RAFT_TICK_MS)
+    ask(fleet, "REDRAFT MOVE 9000 1")  # what other shards do makes no difference
+    finish_moves(fleet)
+    fleet.kill(1)
+    fleet.start(1)
+    fleet.pass_time(40 * RAFT_TICK_MS)
+    for node in (1, 2, 3):
+        assert str(ask(fleet, line, node)).startswith("ERR shard 2 is divided so already: to divide it once more, say")
+    assert len(fleet[3].node.config.table.shards) == 4 + len(numbers)
+    assert ask(fleet, f"{line} AGAIN") == [number + len(numbers) + 1 for number in numbers]
+
+
+@pytest.mark.parametrize(
+    "before",
+    [
+        ["SPLIT 2 INTO 3"], ["SPLIT 2 AT 5000"], ["MOVE 6144-8191 3"], ["SPLIT 2", "MERGE 2 5"],
+        ["SPLIT 2", "MOVE 5000 1"], ["SPLIT 2", "MOVE 7 2"],
+    ],
+    ids=", ".join,
+)  # fmt: skip
+def test_a_split_is_a_new_one_if_something_else_was_the_last_to_happen_to_the_shard(
+    fleet: Fleet, before: list[str]
+) -> None:
+    for line in before:
+        ask(fleet, f"REDRAFT {line}")
+        finish_moves(fleet)
+    last_move = fleet[3].node.config.table.last_move
+    assert ask(fleet, "REDRAFT SPLIT 2") == [last_move + 1]
+
+
+def test_a_split_that_was_cancelled_is_made_when_it_is_said_again(fleet: Fleet) -> None:
+    assert [ask(fleet, line) for line in ("REDRAFT SPLIT 2", "REDRAFT CANCEL 1")] == [[1], b"OK"]
+    finish_moves(fleet)
+    assert ask(fleet, "REDRAFT SPLIT 2") == [2]
+
+
+def test_a_split_between_two_ranges_of_a_shard_can_be_said_again(fleet: Fleet) -> None:
+    for line, numbers in (("MOVE 5000-5999 1", [1]), ("SPLIT 2 AT 5500", [2]), ("SPLIT 2 AT 5500", [])):
+        assert ask(fleet, f"REDRAFT {line}") == numbers
+        finish_moves(fleet)
+
+
+def test_a_split_tells_only_of_its_own_moves(fleet: Fleet) -> None:
+    assert [ask(fleet, line) for line in ("REDRAFT MOVE 9000 1", "REDRAFT SPLIT 2 INTO 3")] == [[1], [2, 3]]
+
+
+def test_a_shard_of_one_slot_is_too_small_to_be_divided(fleet: Fleet) -> None:
+    ask(fleet, "REDRAFT MOVE 1-4095 2")
+    finish_moves(fleet)
+    assert str(ask(fleet, "REDRAFT SPLIT 1")).endswith("into no more than it has slots")
+
+
 def test_moves_of_one_shard_queue_and_those_of_other_pairs_go_at_once(fleet: Fleet) -> None:
     for line in ("REDRAFT MOVE 5000 1", "REDRAFT MOVE 5001 1", "REDRAFT MOVE 9000 4"):
         ask(fleet, line)

@@ -197,10 +197,14 @@ def test_a_split_that_is_said_twice_is_made_once(fleet: Fleet) -> None:
     assert say(fleet, fleet[2].connect(), "REDRAFT SPLIT 1 AFTER 0") == [[1]]
     finish(fleet)
     for node in (1, 3):
-        (reply,) = say(fleet, fleet[node].connect(), "REDRAFT SPLIT 1 AFTER 0")
-        assert str(reply) == "ERR slots have begun to move meanwhile: look again, and say it again"
+        assert say(fleet, fleet[node].connect(), "REDRAFT SPLIT 1 AFTER 0") == [[1]]
     assert owners(fleet) == [8192, 8192]
-    assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1 INTO 2 AFTER 1") == [[2]]
+    (reply,) = say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1 INTO 3 AFTER 0")
+    assert str(reply) == "ERR slots have begun to move meanwhile: look again, and say it again"
+    for _ in range(2):
+        assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1 INTO 2 AGAIN AFTER 1") == [[2]]
+        finish(fleet)
+    assert owners(fleet) == [4096, 8192, 4096]
 
 
 def test_what_cannot_be_divided_is_refused_in_words(fleet: Fleet) -> None:

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
+from redraft.cluster.last_split import maybe_last_split
 from redraft.cluster.slot_moves import (
     HAVE_BEGUN,
+    IS_DIVIDED,
     CancelMove,
     EndedMove,
     Moves,
@@ -33,6 +35,7 @@ from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_of
 _NOT_SLOTS = f"ERR slots are whole numbers from 0 to {SLOT_COUNT - 1}, as in 0-4095 or 7,9-11"
 _NOT_SO_MANY = "ERR a shard is divided into 2 parts or more, and into no more than it has slots"
 _NOT_A_NUMBER = "ERR shards and moves are whole numbers from 1 on"
+_HOW_TO_SPLIT = "ERR say REDRAFT SPLIT <shard> [AT <slot>|INTO <parts>] [AGAIN] [AFTER <move>]"
 
 _admin = partial(
     command, flags="noscript no_multi admin", group="server", since="7.0.0", acl="admin dangerous", level=MOVES
@@ -164,42 +167,78 @@ def slot_bytes(context: SessionContext, argv: list[bytes]) -> Any:
     return context.answer(steps())
 
 
+class _Division(NamedTuple):
+    """What REDRAFT SPLIT says behind the shard."""
+
+    into: int
+    at: int | None
+    is_again: bool
+    after: int | None
+
+    def parts(self, slots: list[int]) -> list[list[int]]:
+        """What a shard with these slots keeps, and what each of the others gets."""
+        if self.at is None:
+            return into_parts(slots, self.into)
+        return [[slot for slot in slots if slot < self.at], [slot for slot in slots if slot >= self.at]]
+
+
+def _read_division(words: list[bytes]) -> _Division:
+    """Raises CommandError."""
+    words, into, at, after = [word.lower() for word in words], 2, None, None
+    if words[-2:-1] == [b"after"]:
+        after, words = parse.positive(words[-1]), words[:-2]
+    match words[:-1] if (is_again := words[-1:] == [b"again"]) else words:
+        case [b"into", word]:
+            into = parse.integer_in(word, 2, SLOT_COUNT, _NOT_SO_MANY)
+        case [b"at", word]:
+            at = parse.integer_in(word, 0, SLOT_COUNT - 1, _NOT_SLOTS)
+        case [_, *_]:
+            raise CommandError(_HOW_TO_SPLIT)
+    return _Division(into, at, is_again, after)
+
+
 @_admin(
     "REDRAFT SPLIT", -3,
     summary="Give slots of a shard to others, which are made for that: half of them, those from AT a slot on, or of"
-    " INTO so many parts all but the first; with AFTER only if no move is newer than that one, so that it can be said"
-    " again",
+    " INTO so many parts all but the first; the same split twice in a row only with AGAIN; with AFTER only if no move"
+    " is newer than that one",
 )  # fmt: skip
 def split(context: SessionContext, argv: list[bytes]) -> Any:
+    """Tells the numbers of the split's moves, also to whoever repeats a split that is under way."""
     group = GroupId(parse.integer_in(argv[2], 1, (1 << 31) - 1, _NOT_A_NUMBER))
-    table = context.node.config.table
+    table, asked = context.node.config.table, _read_division(argv[3:])
     if group not in table.shards:
         raise CommandError(f"ERR there is no shard {group}")
+    last_move = table.last_move if asked.after is None else asked.after
+    last = maybe_last_split(context.node.config.tables, group)
+    if last is not None and asked.parts(last.slots()) == last.parts:
+        is_under_way = any(number in table.moves for number in last.moves)
+        if last.moves[0] > last_move or (is_under_way and not asked.is_again):
+            return last.moves
+        if asked.at is not None and not is_under_way:
+            return []
+        if not asked.is_again:
+            raise CommandError(
+                f"ERR shard {group} {IS_DIVIDED}: to divide it once more, say AGAIN (redraft split --again)"
+            )
+    if last_move < table.last_move:
+        raise CommandError(f"ERR {HAVE_BEGUN}")
     slots = sorted(in_ranges(table.shards[group].slots))
     if not slots:
         raise CommandError(f"ERR shard {group} has no slots")
-    how, last_move = argv[3:], table.last_move
-    if [word.lower() for word in how[-2:-1]] == [b"after"]:
-        last_move, how = parse.positive(how[-1]), how[:-2]
-        if last_move < table.last_move:
-            raise CommandError(f"ERR {HAVE_BEGUN}")
-    if not how:
-        parts = into_parts(slots, 2)
-    elif len(how) == 2 and how[0].lower() == b"into":
-        parts = into_parts(slots, parse.integer_in(how[1], 2, max(2, len(slots)), _NOT_SO_MANY))
-    elif len(how) == 2 and how[0].lower() == b"at":
-        at = parse.integer_in(how[1], 0, SLOT_COUNT - 1, _NOT_SLOTS)
-        parts = [[slot for slot in slots if slot < at], [slot for slot in slots if slot >= at]]
-        if slots[-1] == at - 1:
+    parts = asked.parts(slots)
+    if asked.at is not None:
+        if slots[-1] == asked.at - 1:
             return []  # it is divided there already
         if leaving := _leaving_together(table.moves, group, parts[1]):
             return leaving
-        if not all(parts):
-            raise CommandError(f"ERR slot {at} does not divide the slots of shard {group}")
-    else:
-        raise CommandError("ERR say REDRAFT SPLIT <shard>, and AT <slot> or INTO <parts>")
+    if not all(parts):
+        raise CommandError(
+            _NOT_SO_MANY if asked.at is None else f"ERR slot {asked.at} does not divide the slots of shard {group}"
+        )
     change = SplitShard(group, tuple(map(ranges_of, parts[1:])), last_move)
-    return context.node.membership.change_moves(context.session, change, lambda: list(context.node.config.table.moves))
+    numbers = list(range(last_move + 1, last_move + len(parts)))  # one for each part, or the table refuses
+    return context.node.membership.change_moves(context.session, change, lambda: numbers)
 
 
 def _leaving_together(moves: Moves, group: GroupId, slots: list[int]) -> list[int]:
