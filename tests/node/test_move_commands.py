@@ -183,3 +183,13 @@ def test_the_bytes_of_a_slot_are_those_of_all_its_keys_and_are_told_by_its_owner
     slot, large, other, small = ask(fleet, "REDRAFT SLOT-BYTES 0 16383")
     assert (slot, other) == (SLOT, key_slot(b"a"))
     assert 0 < small < 500 < 50_000 < large < 52_000
+
+
+def test_a_merge_is_refused_while_slots_are_coming_to_the_shard_that_it_would_empty(fleet: Fleet) -> None:
+    assert ask(fleet, "REDRAFT SPLIT 2") == [1]
+    assert str(ask(fleet, "REDRAFT MERGE 2 5")).startswith("ERR move 1 brings slots to shard 5")
+    finish_moves(fleet)
+    assert [ask(fleet, "REDRAFT MERGE 2 5") for _ in range(2)] == [[2], [2]]
+    finish_moves(fleet)
+    assert ask(fleet, "REDRAFT MERGE 2 5") == []
+    assert str(ask(fleet, "REDRAFT MERGE 9 5")) == "ERR there is no shard 9"

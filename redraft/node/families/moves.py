@@ -254,9 +254,15 @@ def _leaving_together(moves: Moves, group: GroupId, slots: list[int]) -> list[in
 @_admin("REDRAFT MERGE", 4, summary="Have a shard take all slots of another one")
 def merge(context: SessionContext, argv: list[bytes]) -> Any:
     to, emptied = (GroupId(parse.integer_in(word, 1, (1 << 31) - 1, _NOT_A_NUMBER)) for word in argv[2:])
-    record = context.node.config.table.shards.get(emptied)
+    table = context.node.config.table
+    record = table.shards.get(emptied)
     if record is None or to == emptied:
         raise CommandError(f"ERR there is no shard {emptied} to be merged into shard {to}")
+    if to not in table.shards:
+        raise CommandError(f"ERR there is no shard {to}")
+    for number, each in table.moves.items():
+        if each.to == emptied and not each.is_cancelled:
+            raise CommandError(f"ERR move {number} brings slots to shard {emptied}: wait for its end, or cancel it")
     if not record.slots:
         return []
     return _ask_to_move(context, record.slots, to)
