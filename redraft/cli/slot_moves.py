@@ -195,16 +195,16 @@ def for_people(found: list[dict[str, Any]], *, with_bars: bool = False) -> list[
 def plan_slots(node: Asked, by: str, reach: Reach) -> list[SlotPlan]:
     """What is to be moved so that all shards have about as much of one of `MEASURES`. What is on its way already counts
     as if it were there. Raises UserError."""
-    shards = maps(pairs(node("REDRAFT", "TABLE"))["shards"])
-    owned = {GroupId(each["id"]): read_ranges(each["slots"]) for each in shards}
-    owned = {group: slots for group, slots in owned.items() if slots}  # a shard that was merged into another has none
+    table = pairs(node("REDRAFT", "TABLE"))
+    owned = {GroupId(each["id"]): read_ranges(each["slots"]) for each in maps(table["shards"])}
+    for each in moves(node) if table["moves"] else ():
+        if each["state"] not in (*OVER, "is cancelled"):
+            moved = in_ranges(read_ranges([each["slots"].encode()]))
+            owned[each["from"]] = ranges_of(in_ranges(owned.get(each["from"], ())) - moved)
+            owned[each["to"]] = ranges_of(in_ranges(owned.get(each["to"], ())) | moved)
+    owned = {group: slots for group, slots in owned.items() if slots}  # a shard that is merged into another has none
     if len(owned) == 1:
         return []
-    for each in moves(node):
-        if each["state"] not in OVER:
-            moved = in_ranges(read_ranges([each["slots"].encode()]))
-            owned[each["from"]] = ranges_of(in_ranges(owned[each["from"]]) - moved)
-            owned[each["to"]] = ranges_of(in_ranges(owned.get(each["to"], ())) | moved)
     if by == "slots":
         return plan(owned, {}, by_slots=True)
     if by == "load":
@@ -223,7 +223,11 @@ def read_ranges(words: list[bytes]) -> SlotRanges:
 
 def rebalance_slots(node: Asked, by: str, reach: Reach, *, dry_run: bool) -> list[dict[str, Any]]:
     """Move slots until all shards have about as much of one of `MEASURES`. The planned steps are printed first, and
-    returned. Raises UserError."""
+    returned. Moves that are under way are waited for first: they may be those of a rebalance that was interrupted, and
+    their slots cannot go elsewhere before they have arrived. Raises UserError."""
+    if not dry_run and (under_way := pairs(node("REDRAFT", "TABLE"))["moves"]):
+        print(f"{_named(under_way)} on: the slots are evened out after that", file=sys.stderr)
+        wait(node, under_way)
     steps: list[dict[str, Any]] = [
         {"slots": slots_in_words(step.slots), "from": step.source, "to": step.to, "keys": step.keys}
         for step in plan_slots(node, by, reach)

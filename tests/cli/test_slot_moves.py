@@ -36,6 +36,8 @@ class Cluster:
 
     def __init__(self, *states: tuple[list[int], list[dict[str, Any]] | UserError], slots: Any = None) -> None:
         self.states = list(states)
+        self.once_asked = self.states[:0]
+        """The states that follow a command which changes something, if they are others."""
         self.slots = slots or HALVES
         self.refusals: dict[str, RefusedError] = {}
         self.asked: list[str] = []
@@ -72,6 +74,7 @@ class Cluster:
         self.asked.append(" ".join(words[1:]))
         if words[1] in self.refusals:
             raise self.refusals[words[1]]
+        self.states = self.once_asked or self.states
         return self.states[0][0]
 
 
@@ -145,7 +148,8 @@ def test_a_split_does_not_take_the_move_of_another_for_its_own() -> None:
 
 
 def test_a_rebalance_tells_what_it_moves_and_moves_it(capsys: pytest.CaptureFixture[str]) -> None:
-    cluster = Cluster(([1], []), ([1], []), ([], [row(1, "done")]))
+    cluster = Cluster(([], []))
+    cluster.once_asked = [([1], []), ([], [row(1, "done")])]
     cluster.keys = dict.fromkeys(range(8192), 4)
     planned = [{"slots": "4096-8191", "from": 1, "to": 2, "keys": 4 * 4096}]
     assert rebalance_slots(cast(NodeClient, cluster), "keys", cluster.reach, dry_run=True) == planned
@@ -154,6 +158,7 @@ def test_a_rebalance_tells_what_it_moves_and_moves_it(capsys: pytest.CaptureFixt
     assert rebalance_slots(cast(NodeClient, cluster), "keys", cluster.reach, dry_run=False) == planned
     assert capsys.readouterr().err.startswith("slots 4096-8191: from shard 1 to 2, 16384 keys\n")
     assert cluster.asked == ["MOVE 4096-8191 2"]
+    assert len(cluster.states) == 1, "the move was waited for"
     assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=False) == []
 
 
@@ -200,6 +205,24 @@ def test_what_is_on_its_way_is_planned_as_if_it_were_there() -> None:
 def test_a_shard_that_a_split_gives_its_first_slots_is_planned_with() -> None:
     cluster = Cluster(([1], [row(1, "copies")]), slots={1: [b"0-8191"], 2: [], 3: [b"8192-12287"], 4: [b"12288-16383"]})
     assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=True) == []
+
+
+def test_a_shard_that_is_being_merged_into_another_is_given_nothing() -> None:
+    slots = {1: [b"0-4095"], 2: [b"4096-8191"], 3: [b"8192-16383"]}
+    cluster = Cluster(([1], [row(1, "copies")]), slots=slots)
+    assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=True) == []
+
+
+def test_the_slots_of_a_cancelled_move_are_planned_with_where_they_are() -> None:
+    cluster = Cluster(([1], [row(1, "is cancelled")]))
+    assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=True) == []
+
+
+def test_a_rebalance_that_is_said_again_ends_when_the_moves_of_the_first_have() -> None:
+    copies = ([1], [row(1, "copies")])
+    cluster = Cluster(copies, copies, copies, ([], [row(1, "done")]))
+    assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=False) == []
+    assert (len(cluster.states), cluster.asked) == (1, [])
 
 
 def test_moves_are_told_to_people() -> None:

@@ -193,3 +193,9 @@ def test_a_merge_is_refused_while_slots_are_coming_to_the_shard_that_it_would_em
     finish_moves(fleet)
     assert ask(fleet, "REDRAFT MERGE 2 5") == []
     assert str(ask(fleet, "REDRAFT MERGE 9 5")) == "ERR there is no shard 9"
+
+
+def test_a_move_that_is_cancelled_before_its_turn_is_told_as_cancelled(fleet: Fleet) -> None:
+    for line in ("REDRAFT MOVE 5000 1", "REDRAFT MOVE 5001 1", "REDRAFT CANCEL 2"):
+        ask(fleet, line)
+    assert [fields(each)["state"] for each in ask(fleet, "REDRAFT MOVES")] == [b"waits", b"is cancelled"]

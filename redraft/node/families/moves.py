@@ -119,7 +119,7 @@ def _ended(each: EndedMove) -> Map:
 
 def _under_way(number: int, each: SlotMove, progress: Progress | None, now_ns: int) -> Map:
     if progress is None:
-        return _row(number, each, "waits", (0, 0, 0, 0, 0, 0))
+        return _row(number, each, "is cancelled" if each.is_cancelled else "waits", (0, 0, 0, 0, 0, 0))
     figures = progress.percent, progress.keys, progress.size_bytes, progress.pause_us, progress.attempts
     state = "is cancelled" if each.is_cancelled else progress.phase
     milliseconds = (now_ns - progress.started_ns) // 1_000_000
