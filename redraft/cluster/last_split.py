@@ -2,8 +2,9 @@
 
 Theory. "Divide shard 1 into four" names no end state, so to do it twice would leave seven shards. The table does not
 note splits, but every node has all its versions. A split is a version that begins moves from a shard to shards without
-slots. It is the shard's *last split* as long as no later move has begun to take slots from the shard, and the shard has,
-or will have, just the slots that the split leaves it. So a merge, or a cancel of one of its moves, makes a split past.
+slots. It is the shard's *last split* as long as no later move has begun to take slots from the shard, and the shard
+has, or will have, just the slots that the split leaves it. So after a merge, or a cancel of one of the split's moves,
+the shard has no last split.
 
 What this leaves out: who asked. A split that `auto-split` made counts, and so does a move to a shard without slots.
 Nothing here is part of the state machine; a node whose table is old is stopped by `SplitShard.last_move`.
