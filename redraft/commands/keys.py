@@ -92,9 +92,7 @@ def type_(context: Context, argv: list[bytes]) -> Any:
     summary="Count the keys of the selected database", tips=("request_policy:all_shards", "response_policy:agg_sum"),
 )  # fmt: skip
 def dbsize(context: Context, argv: list[bytes]) -> Any:
-    hidden = context.keyspace.hidden()
-    there = context.db.count_by_slot(min(hidden), max(hidden)) if hidden else {}
-    return len(context.db) - sum(count for slot, count in there.items() if slot in hidden)
+    return context.keyspace.count_visible(context.db)
 
 
 # Renaming, copying, moving.

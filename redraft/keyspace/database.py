@@ -38,8 +38,10 @@ from sortedcontainers import SortedList
 from redraft.keyspace.footprint import Footprint, is_sparse
 from redraft.keyspace.graveyard import Graveyard
 from redraft.keyspace.key_order import RUN_KEYS, KeyOrder, sorted_in_slices
-from redraft.keyspace.key_places import KeyPlaces
+from redraft.keyspace.key_places import CRC_BITS, KeyPlaces
 from redraft.keyspace.sizes import content_bytes
+from redraft.keyspace.slot_counts import SlotCounts
+from redraft.slots import key_slot
 from redraft.values.value import AnyValue
 
 SEGMENTS = 64
@@ -84,6 +86,7 @@ class Database:
     """
 
     __slots__ = (
+        "_slot_counts",
         "changes",
         "deadlines",
         "dirty",
@@ -110,6 +113,7 @@ class Database:
         first key comes, all segments are one shared empty dict: a database may never get a key."""
         self.size = 0
         """How many keys there are."""
+        self._slot_counts: SlotCounts | None = None
         self.places = KeyPlaces(partial(_held, self.segments))
         self.order = KeyOrder(on_run=self.places.add_all)
         self.deadlines: dict[bytes, int] = {}
@@ -180,30 +184,27 @@ class Database:
 
     def keys_in_slot(self, slot: int) -> list[bytes]:
         """The keys of a slot, due ones included. O(their number)."""
-        return self.keys_in_slots(slot, slot, self.size)
-
-    def keys_in_slots(self, first: int, last: int, count: int) -> list[bytes]:
-        """The keys of slots from one to another, due ones included: about `count`, by place. O(their number)."""
-        self.order.close_run()
-        return self.places.keys_in_slots(first, last, count)
+        return [key for _, keys in self.keys_between(slot << CRC_BITS, slot + 1 << CRC_BITS) for key in keys]
 
     def keys_between(self, first: int, end: int) -> Iterator[tuple[list[int], list[bytes]]]:
         """The places and keys from one place up to another (see `KeyPlaces.keys_between`), due ones included."""
         self.order.close_run()
         return self.places.keys_between(first, end)
 
-    def count_by_slot(self, first: int, last: int) -> dict[int, int]:
-        """How many keys there are in slots from one to another that have any, due ones included. O(their number)."""
-        found: Counter[int] = Counter()
-        for part in self.count_in_parts(first, last):
-            found.update(part)
-        return found
+    def count_slots(self, keys: int) -> bool:
+        """Count about so many keys ahead of `count_by_slot`; return whether others are left."""
+        if self._slot_counts is None:
+            self._slot_counts = SlotCounts(self.segments, segment_of)
+        return self._slot_counts.count(keys)
 
-    def count_in_parts(self, first: int, last: int) -> Iterator[dict[int, int]]:
-        """Like `count_by_slot`, in parts (see `keyspace.key_places`). A slot may appear in several parts, and keys may
-        change between them."""
-        self.order.close_run()
-        return self.places.count_by_slot(first, last)
+    def count_by_slot(self) -> Mapping[int, int]:
+        """How many keys each slot has that has any, due ones included; it changes with them. O(n) the first time,
+        unless `count_slots` has done that work."""
+        if not self.size:
+            return {}
+        self.count_slots(self.size + 1)
+        assert self._slot_counts is not None
+        return self._slot_counts.by_slot
 
     def random_key(self, random: Random) -> bytes | None:
         """A key drawn uniformly, due ones included; None when there is none."""
@@ -234,6 +235,8 @@ class Database:
             self.order.add(key)
             self.size += 1
             footprint.held_bytes += len(key)
+            if self._slot_counts is not None:
+                self._slot_counts.add(key, 1)
         elif type(old) is bytes:
             footprint.held_bytes -= len(old)
         else:
@@ -292,6 +295,8 @@ class Database:
         if new:
             self.footprint.held_bytes += sum(map(len, new))
             self.size += len(new)
+            if self._slot_counts is not None:
+                self._slot_counts.add_all(new, 1)
             self.order.add_all(new)
         if self.deadlines:
             for key in self.deadlines.keys() & set(keys):
@@ -324,6 +329,8 @@ class Database:
             self.footprint.forget(key, value)
         self.order.discard(key)
         self.places.discard(self.size)
+        if self._slot_counts is not None:
+            self._slot_counts.add(key, -1)
         if self.deadlines and key in self.deadlines:
             deadline_ms = self.deadlines.pop(key)
             if not is_reaped:
@@ -355,7 +362,8 @@ class Database:
         Neither observers nor the next flush hear of it, as when a trial is undone that has added the keys."""
         segments, deadlines, discard = self.segments, self.deadlines, self.order.discard
         others: list[bytes] = []
-        taken = size = 0
+        taken: list[bytes] = []
+        size = 0
         for key in keys:
             segment = segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]
             value = segment.get(key)
@@ -364,9 +372,11 @@ class Database:
                 continue
             del segment[key]
             discard(key)
-            taken += 1
+            taken.append(key)
             size += len(key) + len(value)
-        self.size -= taken
+        self.size -= len(taken)
+        if self._slot_counts is not None:
+            self._slot_counts.add_all(taken, -1)
         self.footprint.held_bytes -= size
         return others
 
@@ -471,6 +481,7 @@ class Database:
         or `by_slot`, and are not dirty."""
         assert not self.size
         self._begin()
+        self._slot_counts = None
         segments = self.segments
         keys: list[bytes] = []
         of_strings = 0
@@ -509,7 +520,7 @@ class Database:
         self.places = KeyPlaces(partial(_held, self.segments))
         self.order = KeyOrder(on_run=self.places.add_all)
         self.deadlines, self.due = {}, SortedList()
-        self.dirty, self.dirty_strings = set(), {}
+        self.dirty, self.dirty_strings, self._slot_counts = set(), {}, None
 
     def _before_change(self, key: bytes, *, told: bool = True) -> None:
         if self.flushing is not None:
@@ -537,6 +548,9 @@ class Database:
         assert list(self.order.keys_from(b"")) == sorted(live)
         self.order.check()
         self.places.check(live)
+        if (counts := self._slot_counts) is not None:
+            counted = [key for key in live if segment_of(key) < counts.counted_segments]
+            assert {**counts.by_slot} == {**Counter(map(key_slot, counted))}
         for _, value in held:
             if not isinstance(value, (bytes, bytearray)):
                 value.check()

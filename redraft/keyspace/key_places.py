@@ -28,14 +28,14 @@ from __future__ import annotations
 
 from binascii import crc_hqx
 from bisect import bisect_left
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import repeat
 from zlib import crc32
 
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.key_order import SMALL_RUN_KEYS
-from redraft.slots import key_slot, may_have_tags, slots_of
+from redraft.slots import key_slot, may_have_tags
 
 CRC_BITS = 32
 PLACES = SLOT_COUNT << CRC_BITS
@@ -52,8 +52,6 @@ PARTS = SLOTS_A_LIST << 8
 """A crowded list is divided by slot and by the first 8 bits of the CRC."""
 DEALT_KEYS = 4096
 """Waiting keys that one call of a scan deals out, in 2 ms."""
-COUNTED_KEYS = 2048
-"""Keys that are counted at once, in a millisecond."""
 DELETIONS_A_SWEEP = 1024
 SWEPT_KEYS = 4096
 """Keys that a sweep looks at, half a millisecond; and deleted keys that may stay where they are for good."""
@@ -252,19 +250,6 @@ class KeyPlaces:
                 return found, end % PLACES
         return found, 0
 
-    def keys_in_slots(self, first: int, last: int, count: int) -> list[bytes]:
-        """The first keys, by place, of the slots `first` to `last`: at least `count`, if there are as many."""
-        self.settle(self._entries)
-        found: list[bytes] = []
-        place, end = first << CRC_BITS, last + 1 << CRC_BITS
-        for list_end, keys in self._lists_from(place):
-            if keys:
-                places = self._in_order(keys)
-                found += self._held(dict.fromkeys(keys[bisect_left(places, place) : bisect_left(places, end)]))
-            if list_end >= end or len(found) >= count:
-                break
-        return found
-
     def keys_between(self, first: int, end: int) -> Iterator[tuple[list[int], list[bytes]]]:
         """The keys with places from `first` up to but not including `end`, in order, a list at a time: their places,
         and themselves. Nothing may change meanwhile."""
@@ -278,25 +263,6 @@ class KeyPlaces:
                 yield places[start:stop], keys[start:stop]
             if list_end >= end:
                 return
-
-    def count_by_slot(self, first: int, last: int) -> Iterator[dict[int, int]]:
-        """How many keys there are in the slots from one to another that have any; nothing is put in order for it. It is
-        told a part at a time, a millisecond's work, and keys may come and go between two of them."""
-        place, end = first << CRC_BITS, last + 1 << CRC_BITS
-        while place < end:
-            found: Counter[int] = Counter()
-            if not (self.settle(COUNTED_KEYS) and self._unplaced_runs):
-                looked_at = 0
-                next_place = end
-                for next_place, keys in self._lists_from(place):
-                    if keys:
-                        looked_at += len(keys)
-                        self._tidy(keys)
-                        found.update(slots_of(keys))
-                    if looked_at >= COUNTED_KEYS or next_place >= end:
-                        break
-                place = next_place
-            yield {slot: count for slot, count in found.items() if first <= slot <= last}
 
     def _lists_from(self, place: int) -> Iterator[tuple[int, list[bytes]]]:
         """The lists in order, from the one of `place` on, each with the place where the next one begins."""

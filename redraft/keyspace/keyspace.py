@@ -359,6 +359,14 @@ class Keyspace:
         """Slots whose keys are here, and are not this shard's."""
         return frozenset() if self.ownership is None else self.ownership.hidden
 
+    def count_visible(self, database: Database) -> int:
+        """How many keys of a database are not hidden, due ones included."""
+        hidden = self.hidden()
+        if not hidden:
+            return database.size
+        counts = database.count_by_slot()
+        return database.size - sum(map(counts.__getitem__, counts.keys() & hidden))
+
     def delete_slots(self, slots: SlotRanges, limit: int) -> int:
         """Delete the first `limit` keys of some slots, the same on every replica; how many there were."""
         deleted = 0
@@ -420,6 +428,10 @@ class Keyspace:
         """Find the places of about so many keys before the keys of slots are asked for: a million at once would take
         half a second. Return whether more are left."""
         return any(database.places.prepare(keys) for database in self.parts() if database.size)
+
+    def count_slots(self, keys: int) -> bool:
+        """Count about so many keys by slot before that is needed. Return whether more are left."""
+        return any(database.count_slots(keys) for database in self.databases.values() if database.size)
 
     # Memory.
 

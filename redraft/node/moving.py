@@ -124,12 +124,13 @@ class Moving:
         return leaving is not None and not leaving.is_given and number not in self._node.slot_map.done
 
     def _prepare(self, moves: Moves) -> set[GroupId]:
-        """Index by slot some keys of each local shard whose slots move. Returns the shards that are not finished
-        yet."""
+        """Index and count by slot some keys of each local shard whose slots move. Returns the shards that are not
+        finished yet."""
         groups = {group for move in moves.values() for group in (move.source, move.to)}
         sides = [side for group in groups for side in self._node.sides[place_of(group) : place_of(group) + 1]]
         keys = PREPARED_KEYS * (QUIET_FACTOR if self._pace.is_quiet() else 1)
-        return {side.shard.group for side in sides if side.shard.keyspace.prepare_slots(keys)}
+        shards = [side.shard for side in sides]
+        return {each.group for each in shards if each.keyspace.prepare_slots(keys) | each.keyspace.count_slots(keys)}
 
     def _clear(self) -> None:
         """Begin to delete the keys that finished moves have left behind, where this node leads."""

@@ -102,8 +102,8 @@ class Settling:
     def _count(self, group: GroupId, slots: SlotRanges) -> int:
         """How many keys a shard has in some slots."""
         (keyspace,) = (side.shard.keyspace for side in self._node.sides if side.shard.group == group)
-        counts = [each.count_by_slot(*pair) for each in keyspace.databases.values() if each.size for pair in slots]
-        return sum(sum(count.values()) for count in counts)
+        wanted, counts = in_ranges(slots), [each.count_by_slot() for each in keyspace.databases.values()]
+        return sum(count for each in counts for slot, count in each.items() if slot in wanted)
 
     def _steps(self) -> Steps:
         """Log in each shard which slots it owns, and the libraries of functions that it lacks."""

@@ -10,7 +10,7 @@ from redraft.ids import SLOT_COUNT
 from redraft.keyspace import key_places
 from redraft.keyspace.database import Database
 from redraft.keyspace.graveyard import Graveyard
-from redraft.keyspace.key_places import KeyPlaces, place_of
+from redraft.keyspace.key_places import CRC_BITS, KeyPlaces, place_of
 from redraft.slots import key_slot
 from support.tries import tries
 
@@ -61,11 +61,10 @@ def test_a_scan_sees_what_is_there_in_the_order_of_places(seed: int) -> None:
             assert set(expected) - set(found) == {key for key in expected if following and place_of(key) >= following}
         if rng.random() < 0.1:
             slot = key_slot(rng.choice(universe))
-            assert set(places.keys_in_slots(slot, slot, len(live))) == {key for key in live if key_slot(key) == slot}
-            count, last = rng.randrange(1, 50), rng.randrange(slot, SLOT_COUNT)
-            first = sorted([key for key in live if slot <= key_slot(key) <= last], key=lambda key: (place_of(key), key))
-            found = places.keys_in_slots(slot, last, count)
-            assert sorted(found, key=lambda key: (place_of(key), key))[:count] == first[:count]
+            last = rng.choice([slot, rng.randrange(slot, SLOT_COUNT)])
+            found = [key for _, keys in places.keys_between(slot << CRC_BITS, last + 1 << CRC_BITS) for key in keys]
+            assert sorted(found) == sorted(key for key in live if slot <= key_slot(key) <= last)
+            assert found == sorted(found, key=place_of)
         if rng.random() < 0.1:
             places.check(live)
     places.check(live)

@@ -267,6 +267,25 @@ def test_keys_that_have_moved_are_evicted_as_any_others(fleet: Fleet) -> None:
     assert left[1] > 180
 
 
+def test_keys_that_are_left_behind_are_not_counted_nor_gone_through(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """To go through a million for each DBSIZE would hold the node up for half a second."""
+    monkeypatch.setattr("redraft.commands.slot_moves.CLEARED_KEYS", 1)
+    monkeypatch.setattr("redraft.node.move_pace.BUSY_A_SECOND", 0)
+    client, tag = fleet[2].connect(), "{" + keys_at(fleet, 1)[0] + "}"
+    say(fleet, client, *(f"SET {tag}{number} v" for number in range(60)))
+    ask_to_move(fleet, [tag], 2)
+    while fleet[1].node.config.table.moves:
+        fleet.pass_time(RAFT_TICK_MS)
+    assert fleet[2].node.sides[1].shard.keyspace.databases[0].size > 50
+    monkeypatch.setattr("redraft.keyspace.slot_counts.slots_of", None)
+    size, info, shards = say(fleet, client, "DBSIZE", "INFO keyspace", "REDRAFT SHARDS")
+    assert size == 60
+    assert b"db0:keys=60," in cast(bytes, info)
+    assert [each[each.index(b"keys") + 1] for each in cast(list[list[object]], shards)] == [0, 0, 60, 0]
+
+
 def test_nobody_hears_that_keys_are_gone_which_have_only_moved(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     """Their old shard deletes them little by little. Some are over there by the time to live that they had."""
     monkeypatch.setattr("redraft.commands.slot_moves.CLEARED_KEYS", 1)

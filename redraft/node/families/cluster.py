@@ -12,6 +12,7 @@ from redraft.commands import parse
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.ids import NodeId
+from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import FIRST
 from redraft.node.flusher import ImageDigest
 from redraft.node.peer_greeting import join_proof
@@ -128,7 +129,7 @@ def shards(context: SessionContext, argv: list[bytes]) -> Any:
                     (b"term", raft.term),
                     (b"commit-index", raft.commit_index),
                     (b"applied-index", raft.applied_index if side.shard.is_held else None),
-                    (b"keys", side.shard.keyspace.statistics()["keys"] if side.shard.is_held else None),
+                    (b"keys", _visible_keys(side.shard.keyspace) if side.shard.is_held else None),
                     (b"replicas", list(side.members.of_shard(side.shard))),
                     (b"learners", list(side.shard.raft.conf.learners)),
                 ]
@@ -274,3 +275,7 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"last-move-pause-us", node.config.table.last_pause_us()),
         ]
     )
+
+
+def _visible_keys(keyspace: Keyspace) -> int:
+    return sum(map(keyspace.count_visible, keyspace.databases.values()))

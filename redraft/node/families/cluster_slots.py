@@ -16,6 +16,7 @@ from redraft.commands import errors, parse
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT
+from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.node.session_context import SessionContext
 from redraft.node.side import Side
 from redraft.node.slices import Steps
@@ -123,11 +124,12 @@ def _figures(node: Side, first: int, last: int) -> Generator[None, None, list[li
     found = [[0] * metrics for _ in range(first, last + 1)]
     for place in sorted({*owners[first : last + 1]}):
         shard = node.sides[place].shard
-        for part in shard.keyspace.databases[0].count_in_parts(first, last):
-            for slot, count in part.items():
-                if owners[slot] == place:
-                    found[slot - first][0] += count
+        while shard.keyspace.count_slots(COUNTED_KEYS):
             yield
+        for slot, count in shard.keyspace.databases[0].count_by_slot().items():
+            if first <= slot <= last and owners[slot] == place:
+                found[slot - first][0] = count
+        yield
         for slot, figure in shard.executor.slots.by_slot.items() if shard.executor.slots is not None else ():
             if first <= slot <= last and owners[slot] == place:
                 found[slot - first][1:] = figure.nanoseconds // 1000, figure.bytes_in, figure.bytes_out

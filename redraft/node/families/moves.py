@@ -25,6 +25,7 @@ from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT, GroupId
 from redraft.keyspace.sizes import KEY_BYTES, value_bytes
+from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.levels import MOVES
 from redraft.node.move_carrier import Progress
 from redraft.node.session_context import SessionContext
@@ -128,18 +129,24 @@ def _under_way(number: int, each: SlotMove, progress: Progress | None, now_ns: i
 
 @_admin(
     "REDRAFT SLOT-KEYS", 4, summary="How many keys each slot has of those from one to another: [<slot> <keys> ...]",
-    complexity="O(N) with N keys in those slots", tips=("request_policy:all_shards", "nondeterministic_output"),
+    complexity="O(N) with N slots that have keys", tips=("request_policy:all_shards", "nondeterministic_output"),
     traits="for_leader",
 )  # fmt: skip
 def slot_keys(context: SessionContext, argv: list[bytes]) -> Any:
     """Each shard's leader counts its keys by slot, over all databases; empty slots are left out."""
     node = context.node
     first, last = (parse.integer_in(each, 0, SLOT_COUNT - 1, _NOT_SLOTS) for each in argv[2:])
-    owners, found = node.slot_map.owners, Counter[int]()
-    for database in node.shard.keyspace.databases.values():
-        if database.size:
-            found.update(database.count_by_slot(first, last))
-    return [number for slot, keys in sorted(found.items()) if owners[slot] == node.place for number in (slot, keys)]
+
+    def steps() -> Steps:
+        while node.shard.keyspace.count_slots(COUNTED_KEYS):
+            yield
+        owners, found = node.slot_map.owners, Counter[int]()
+        for database in node.shard.keyspace.databases.values():
+            found.update(database.count_by_slot())
+        slots = [slot for slot in sorted(found) if first <= slot <= last and owners[slot] == node.place]
+        return [number for slot in slots for number in (slot, found[slot])]
+
+    return context.answer(steps())
 
 
 @_admin(
