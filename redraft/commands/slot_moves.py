@@ -28,7 +28,7 @@ from redraft.levels import BULKS, MOVES, SETTLING
 from redraft.resp.reply import OK, Status
 from redraft.slots import SlotRanges, in_ranges, key_slot
 from redraft.values import codec
-from redraft.values.value import Divisible
+from redraft.values.value import is_divisible
 
 CLEARED_KEYS = 250
 """About so many keys are deleted by one entry, two milliseconds' work."""
@@ -217,7 +217,7 @@ def _add(database: Database, key: bytes, record: bytes, now_ms: int) -> None:
     value, portion = database.mutable(key, now_ms), codec.decode(record)[0]
     if isinstance(value, bytearray) and isinstance(portion, bytearray):
         value += portion
-    elif isinstance(value, Divisible) and type(value) is type(portion):
+    elif is_divisible(value) and type(value) is type(portion):
         value.join(portion)
 
 

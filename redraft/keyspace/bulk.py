@@ -17,7 +17,7 @@ import msgspec
 from redraft.keyspace.database import Database
 from redraft.keyspace.sizes import value_bytes
 from redraft.values import codec
-from redraft.values.value import AnyValue, Divisible
+from redraft.values.value import AnyValue, is_divisible
 
 MORE_OF_IT = b"+"
 """Stands behind the number of a database where the next portion of a key's value is brought."""
@@ -173,7 +173,7 @@ def portions(database: bytes, key: bytes, value: AnyValue, most_members: int, mo
     """The recipes for a large value, each for about so many bytes. An indivisible value has one."""
     if isinstance(value, bytes | bytearray):
         length, step = len(value), most_bytes
-    elif isinstance(value, Divisible):
+    elif is_divisible(value):
         length, step = len(value), min(most_members, max(1, most_bytes * len(value) // value.memory_bytes()))
     else:
         length = step = 1
@@ -188,7 +188,7 @@ def maybe_portion(database: Database, portion: Portion) -> Bulk | None:
         return None
     if isinstance(value, bytes | bytearray):
         value = bytearray(value[portion.start : portion.end])
-    elif isinstance(value, Divisible):
+    elif is_divisible(value):
         value = value.portion(portion.start, portion.end)
     number = portion.database + MORE_OF_IT if portion.start else portion.database
     return Bulk(number, [], [], [portion.key], [codec.encode(value, database.deadlines.get(portion.key))])

@@ -16,7 +16,7 @@ Invariants a class must keep:
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import ClassVar, Protocol, Self, TypeAlias, runtime_checkable
+from typing import ClassVar, Protocol, Self, TypeAlias, TypeGuard
 
 
 class Frozen(Protocol):
@@ -59,7 +59,6 @@ class Value(Protocol):
         """Assert the invariants."""
 
 
-@runtime_checkable
 class Divisible(Value, Protocol):
     """A collection type whose values can go from one place to another in portions."""
 
@@ -73,3 +72,8 @@ class Divisible(Value, Protocol):
 
 StringValue: TypeAlias = bytes | bytearray
 AnyValue: TypeAlias = bytes | bytearray | Value
+
+
+def is_divisible(value: object) -> TypeGuard[Divisible]:
+    """Whether a value can go in portions. (To check it against the whole protocol would take 50 µs.)"""
+    return hasattr(value, "portion")
