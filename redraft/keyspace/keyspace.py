@@ -36,6 +36,7 @@ from redraft.keyspace.key_places import CRC_BITS
 from redraft.keyspace.library import Library
 from redraft.keyspace.ownership import Ownership
 from redraft.keyspace.sizes import COUNTED_AT_ONCE
+from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.keyspace.waiters import Waiter, Waiters
 from redraft.slots import SlotRanges
 from redraft.values import codec, thresholds
@@ -359,10 +360,11 @@ class Keyspace:
         """Slots whose keys are here, and are not this shard's."""
         return frozenset() if self.ownership is None else self.ownership.hidden
 
-    def count_visible(self, database: Database) -> int:
-        """How many keys of a database are not hidden, due ones included."""
+    def count_visible(self, database: Database, *, is_exact: bool = True) -> int:
+        """How many keys of a database are not hidden, due ones included. Unless it `is_exact`, the answer includes the
+        hidden ones while it would hold the node up to count them, as after a start in the middle of a move."""
         hidden = self.hidden()
-        if not hidden:
+        if not (hidden and database.size) or (not is_exact and database.count_slots(COUNTED_KEYS)):
             return database.size
         counts = database.count_by_slot()
         return database.size - sum(map(counts.__getitem__, counts.keys() & hidden))

@@ -20,6 +20,7 @@ BUSY_A_SECOND = 500
 """A node that executes so many commands is busy."""
 LOOK_MS = 100
 """The shortest interval over which commands are counted."""
+LONGEST_LOOK_MS = 1000
 FULL_HASTE = 64
 """The haste of a move that never rests."""
 
@@ -35,7 +36,8 @@ class MovePace:
     def look(self, commands: int, now_ms: int) -> None:
         """The node has executed so many commands by now."""
         if (passed_ms := now_ms - self._counted_ms) >= LOOK_MS:
-            self._is_busy = (commands - self._commands) * 1000 >= BUSY_A_SECOND * passed_ms
+            # Nobody looks between moves, and what came since the last look may all have come just now.
+            self._is_busy = (commands - self._commands) * 1000 >= BUSY_A_SECOND * min(passed_ms, LONGEST_LOOK_MS)
             self._commands, self._counted_ms = commands, now_ms
 
     def is_quiet(self) -> bool:

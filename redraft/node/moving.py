@@ -94,11 +94,12 @@ class Moving:
             self._rest.pop(number, None)
         if table.moves or self._clearing:
             self._pauses.keep(table.moves)
-            self._pace.look(sum([side.shard.executor.commands for side in node.sides]), node.steady_ms)
+            executors = [side.shard.executor for side in node.sides]
+            self._pace.look(sum([each.commands + each.followed for each in executors]), node.steady_ms)
         unprepared = self._prepare(table.moves)
         for number in active(table.moves) if table.moves else ():
             move = table.moves[number]
-            if max(place_of(move.source), place_of(move.to)) >= len(node.sides) or move.source in unprepared:
+            if max(place_of(move.source), place_of(move.to)) >= len(node.sides) or unprepared & {move.source, move.to}:
                 continue  # the shard will be made here in a moment, or its keys are still to be found by slot
             side = node.sides[place_of(move.source)]
             if side.shard.raft.leader is not None:
@@ -124,13 +125,16 @@ class Moving:
         return leaving is not None and not leaving.is_given and number not in self._node.slot_map.done
 
     def _prepare(self, moves: Moves) -> set[GroupId]:
-        """Index and count by slot some keys of each local shard whose slots move. Returns the shards that are not
-        finished yet."""
-        groups = {group for move in moves.values() for group in (move.source, move.to)}
+        """Index or count by slot some keys of the local shards whose slots move, one shard after the other. Returns the
+        shards that are not finished yet."""
+        groups = sorted({group for move in moves.values() for group in (move.source, move.to)})
         sides = [side for group in groups for side in self._node.sides[place_of(group) : place_of(group) + 1]]
-        keys = PREPARED_KEYS * (QUIET_FACTOR if self._pace.is_quiet() else 1)
-        shards = [side.shard for side in sides]
-        return {each.group for each in shards if each.keyspace.prepare_slots(keys) | each.keyspace.count_slots(keys)}
+        keys, unprepared = PREPARED_KEYS * (QUIET_FACTOR if self._pace.is_quiet() else 1), set[GroupId]()
+        for side in sides:
+            keyspace, most = side.shard.keyspace, 0 if unprepared else keys
+            if keyspace.prepare_slots(most) or keyspace.count_slots(most):
+                unprepared.add(side.shard.group)
+        return unprepared
 
     def _clear(self) -> None:
         """Begin to delete the keys that finished moves have left behind, where this node leads."""

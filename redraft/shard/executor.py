@@ -67,6 +67,7 @@ class Executor:
         "commands",
         "counts_calls",
         "errors",
+        "followed",
         "keyspace",
         "lookups",
         "on_slow",
@@ -103,6 +104,8 @@ class Executor:
         self.on_slow: SlowCallback | None = None
         self.commands = 0
         """How many commands were counted."""
+        self.followed = 0
+        """About how many commands of clients it has applied that nobody waited for here."""
         self.errors = ErrorCounts()
         """Errors that commands ended with."""
         self.lookups = Lookups(table)
@@ -280,6 +283,7 @@ class Executor:
                 continue
             command = self._logged(argvs[0])
             if "|" not in command.name and all(map(command.accepts, set(map(len, argvs)))):
+                self.followed += len(argvs) if len(argvs) > 1 else len(argvs[0]) // 2  # an MSET stands for many SETs
                 token = self.write_context.waiter_token
                 replies = self.write(None, command, argvs, database)
                 if token is not None and command.blocking and not isinstance(replies[0], Waiter):

@@ -52,3 +52,25 @@ def test_a_move_hurries_until_it_is_faster_than_the_clients_that_change_its_keys
             break
     assert hastes >= {0, 1, 2}
     assert fleet[2].node.config.table.ended[-1].end.keys < 8 * len(keys)  # without haste, 20 times all
+
+
+def test_a_node_that_was_idle_for_an_hour_is_busy_as_soon_as_clients_come() -> None:
+    pace = MovePace(World().node.settings)
+    pace.look(2000, 3_600_000)
+    assert not pace.is_quiet()
+    pace.look(2001, 3_600_100)
+    assert pace.is_quiet()
+
+
+def test_a_node_that_only_follows_is_busy_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    """While it works for a move in long pieces, the leaders wait for its acknowledgements."""
+    fleet = fleet_of_four()
+    say(fleet, fleet[2].connect(), *[f"SET key-{number} v" for number in range(1000)])
+    fleet.pass_time(RAFT_TICK_MS)
+    fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet.settle()
+    found: list[int] = []
+    monkeypatch.setattr(MovePace, "take_turn", lambda *_: False)
+    monkeypatch.setattr(fleet[3].node.moving._pace, "look", lambda commands, _: found.append(commands))
+    fleet.pass_time(RAFT_TICK_MS)
+    assert found[0] >= 1000

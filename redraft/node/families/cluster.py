@@ -278,4 +278,4 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
 
 
 def _visible_keys(keyspace: Keyspace) -> int:
-    return sum(map(keyspace.count_visible, keyspace.databases.values()))
+    return sum(keyspace.count_visible(each, is_exact=False) for each in keyspace.databases.values())

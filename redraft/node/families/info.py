@@ -357,7 +357,7 @@ def _keyspace(node: Side) -> Lines:
     keyspaces = [side.shard.keyspace for side in node.sides]
     for number in sorted({number for keyspace in keyspaces for number in keyspace.databases}):
         found = {each.databases[number]: each for each in keyspaces if number in each.databases}
-        if keys := sum(keyspace.count_visible(database) for database, keyspace in found.items()):
+        if keys := sum(keyspace.count_visible(database, is_exact=False) for database, keyspace in found.items()):
             expires = sum(len(database.deadlines) for database in found)
             ttls_ms = [_mean_ttl_ms(database, node.state_ms) * len(database.deadlines) for database in found]
             lines[f"db{number}"] = f"keys={keys},expires={expires},avg_ttl={sum(ttls_ms) // (expires or 1)}"
