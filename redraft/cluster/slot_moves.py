@@ -118,15 +118,20 @@ def begin(moves: Moves, last: int, change: MoveSlots, owned: Mapping[GroupId, Sl
             raise RefusedError(f"move {number} has slot {min(under_way)} on its way to shard {move.to}")
         wanted -= under_way
     leaving = in_ranges(change.slots) & in_ranges(owned[change.to])
-    for number, move in moves.items():
-        if move.source == change.to and (back := leaving & in_ranges(move.slots)):
-            raise RefusedError(f"move {number} has slot {min(back)} on its way to shard {move.to}")
+    refuse_under_way({number: move for number, move in moves.items() if move.source == change.to}, leaving)
     begun = dict(moves)
     for source, slots in owned.items():
         if found := wanted & in_ranges(slots):
             last += 1
             begun[last] = SlotMove(ranges_of(found), source, change.to)
     return begun
+
+
+def refuse_under_way(moves: Moves, slots: frozenset[int]) -> None:
+    """Raises RefusedError if one of the moves has any of the slots."""
+    for number, move in moves.items():
+        if under_way := slots & in_ranges(move.slots):
+            raise RefusedError(f"move {number} has slot {min(under_way)} on its way to shard {move.to}")
 
 
 def into_parts(slots: list[int], count: int) -> list[list[int]]:

@@ -44,7 +44,7 @@ from redraft.cluster.slot_moves import (
 from redraft.cluster.spread import Spreading, first_replicas
 from redraft.ids import FIRST_SHARD_GROUP, MOST_SHARDS, NO_NODE, GroupId, NodeId
 from redraft.levels import FIRST, MOVES, REPLICAS, SHARDS
-from redraft.slots import SlotRanges, in_ranges, ranges_of
+from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_in, ranges_of
 
 MOST_ENDED = 16
 
@@ -305,18 +305,22 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         if change.group not in self.shards:
             raise RefusedError(f"there is no shard {change.group}")
         shards, idle = dict(self.shards), slot_moves.idle(self.moves, self._owned())
-        split = self
-        for slots in change.parts:
-            if not in_ranges(slots) < in_ranges(shards[change.group].slots):
+        source, moves, newest = shards[change.group], dict(self.moves), max(shards)
+        owned, under_way = bits_of(source.slots), sum(bits_of(each.slots) for each in moves.values())
+        for number, slots in enumerate(change.parts, self.last_move + 1):
+            bits = bits_of(slots)
+            if bits & ~owned or bits in (0, owned):
                 raise RefusedError(f"shard {change.group} has not all of these slots, or no others")
-            to = idle.pop(0) if idle else GroupId(max(shards) + 1)
-            if to not in shards:
-                shards[to] = ShardRecord((), shards[change.group].replicas)
-                if len(shards) > MOST_SHARDS:
-                    raise RefusedError(f"a cluster has at most {MOST_SHARDS} shards")
-                split = structs.replace(split, shards=dict(shards), first_shards=self.first_shards or len(self.shards))
-            split = split._move(MoveSlots(slots, to))
-        return structs.replace(split, version=self.version + 1)
+            to = idle.pop(0) if idle else (newest := GroupId(newest + 1))
+            shards.setdefault(to, ShardRecord((), source.replicas))
+            if len(shards) > MOST_SHARDS:
+                raise RefusedError(f"a cluster has at most {MOST_SHARDS} shards")
+            if bits & under_way:
+                slot_moves.refuse_under_way(moves, in_ranges(slots))
+            under_way |= bits
+            moves[number] = slot_moves.SlotMove(ranges_in(bits), change.group, to)
+        first_shards = self.first_shards or (len(self.shards) if len(shards) > len(self.shards) else 0)
+        return structs.replace(self._moving(moves), shards=shards, first_shards=first_shards)
 
     def pauses_us(self) -> list[int]:
         """How long clients have waited in each of the last moves that were done, the newest last."""

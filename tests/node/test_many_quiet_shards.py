@@ -12,6 +12,7 @@ from unittest import mock
 import pytest
 
 import redraft
+from redraft.cluster.slot_moves import SplitShard
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.node.clock_words import ClockWord, StateWord
 from redraft.node.frames import framed
@@ -150,6 +151,16 @@ def test_a_start_of_another_node_is_saved_once_for_all_shards() -> None:
     fleet.settle()
     assert len(kept) == 1
     assert kept[0].count(fleet[3].node.memory.token.encode()) == 1 + 8
+
+
+def test_a_split_costs_the_config_table_as_much_for_each_part_however_many_there_are() -> None:
+    table = founded(1)[1].node.config.table
+
+    def cost(parts: int) -> float:
+        change = SplitShard(FIRST_SHARD_GROUP, tuple(((slot, slot),) for slot in range(parts)), 0)
+        return lines_of(lambda: table.after(change)) / parts
+
+    assert cost(200) <= 1.5 * cost(20)
 
 
 def test_of_pulses_that_are_read_at_once_only_the_newest_beliefs_are_gone_through() -> None:
