@@ -20,7 +20,7 @@ from redraft.cli.backup.take import Follower, Taker
 from redraft.cli.client import Reacher
 from support.command_line import redraft, told
 from support.processes import Server
-from support.real_cluster import now_ms
+from support.real_cluster import eventually, now_ms
 
 KEYS = [f"key:{number}" for number in range(60)]
 
@@ -156,6 +156,41 @@ def test_what_is_written_to_a_new_shard_can_be_restored_from_its_first_second_on
     assert taker.copied_bytes == copied, "the log is all that there is to copy"
     client.mset(dict.fromkeys(KEYS, "later"))
     assert _restored_keys(store, tmp_path) == [b"new"] * len(KEYS)
+
+
+def test_a_moment_in_the_middle_of_a_split_or_of_a_merge_has_all_keys(server: Server, tmp_path: Path) -> None:
+    """The moments are those of their first bulks. The merge's moment needs all bulks of the split, too."""
+    client, store = server.client(), Store(tmp_path / "backups", makes=True)
+    taker, keys = _taker(server, store), [f"{{a}}{number}" for number in range(2500)]  # the split moves their slot
+    backup, follower = taker.take(lambda *_: None), Follower(taker, store)
+    client.mset(dict.fromkeys(keys, "v"))
+    client.set(keys[0], "long" * 50_000, px=900_000)
+    wanted = client.mget(keys), client.pexpiretime(keys[0]), len(keys)
+    _move_to_the_end(client, "SPLIT 3")
+    client.execute_command("REDRAFT", "MERGE", 1, 4)
+    eventually(lambda: "CLEAR" in _steps(server, 1))
+    follower.catch_up(taker.with_new_shards(backup))
+    for shard in (4, 1):
+        path, first_ms = tmp_path / f"new{shard}", _steps(server, shard)["BULK"][0]
+        status, text = redraft("restore", "--from", store.path, "--dir", path, "--at", _written(first_ms))
+        assert status == 0, text
+        status, text = redraft("log", "dump", path, "--group", shard, "--kind", "internal")
+        assert (status, '"BULK"' in text, '"OWN"' in text) == (0, True, False)
+        node = restored(path)
+        again = node.client()
+        assert (again.mget(keys), again.pexpiretime(keys[0]), again.dbsize()) == wanted
+        node.stop()
+
+
+def _steps(server: Server, shard: int) -> dict[str, list[int]]:
+    """The times of each internal command of a shard, as `redraft changes` tells them."""
+    times: dict[str, list[int]] = {}
+    _, text = redraft("changes", shard, "-a", f"127.0.0.1:{server.port}", "--json")
+    for change in map(json.loads, text.splitlines()):
+        for command in change["commands"]:
+            if command["argv"][0] == "REDRAFT":
+                times.setdefault(command["argv"][1], []).append(change["time_ms"])
+    return times
 
 
 def _taker(server: Server, store: Store) -> Taker:
