@@ -25,7 +25,8 @@
   is to lead;
 * snapshots and flushes: logs of ten entries and images of a dozen keys make them common; besides flushes at any moment;
   and machines that flush only then;
-* trouble between two words of a move of slots (`sim.move_chaos`);
+* trouble between two words of a move of slots (`sim.move_chaos`); a destination's leader that lags behind in the source
+  (`sim.keepsakes`);
 * disks that are put back to an older copy (`sim.forgetting_chaos`), or damaged for good (`sim.directory_chaos`);
 * replicas that have been through other things than their leader (`sim.history_chaos`);
 * settings that differ between machines, and change at starts and by CONFIG SET (`sim.settings_chaos`); `appendfsync`

@@ -23,6 +23,7 @@ from sim.full_disks import FullDisks
 from sim.hoards import Hoards
 from sim.huge_values import HugeValues
 from sim.image_chaos import ImageChaos
+from sim.keepsakes import Keepsakes
 from sim.lagging import LaggingReplicas
 from sim.log_chaos import LogChaos, LostEntriesChaos
 from sim.long_scripts import LongScripts
@@ -135,7 +136,7 @@ class Run:
             rare_flushes=random.choice((0.0, 0.0, 0.5)), small_pieces=random.random() < 0.4,
             shards=shards, copies=copies,
         )  # fmt: skip
-        self.moves: list[ReplicaChaos | SlotChaos | Hoards | Relays | FullDisks] = []
+        self.moves: list[ReplicaChaos | SlotChaos | Hoards | Keepsakes | Relays | FullDisks] = []
         if copies:
             self.moves.append(ReplicaChaos(self.cluster))
         if Random(f"{seed}/slots").random() < (MOVING if shards > 1 else DIVIDING):
@@ -161,6 +162,8 @@ class Run:
             relays = Relays(self.clients)
             self.moves.append(relays)
             self.clients.others.append(relays)
+        if self.cluster.moves_slots and not (self.chaos.evicts or beyond_disks):
+            self.moves.append(Keepsakes(self.clients, self.chaos))
         self.expiry = Expiry(self.cluster)
         self.silences = Silences(self.clients) if Random(f"{seed}/silences").random() < SILENT else None
         self.choirs = Choirs(self.clients) if Random(f"{seed}/choirs").random() < SINGING else None
