@@ -125,7 +125,8 @@ class Run:
             "log_retain_entries": random.choice((0, 3, 10, 100)),
             "busy_reply_threshold": Random(f"{seed}/busy").choice((20, 100, 400)),
         }
-        raft_options: dict[str, Any] = {"pre_vote": random.random() < 0.8}
+        # Without pre-vote, which no real node can turn off, a fast clock has one that cannot win come first for ever.
+        raft_options: dict[str, Any] = {"pre_vote": random.random() < 0.8 or beyond_drift}
         if random.random() < 0.3:
             raft_options |= {"max_append_bytes": 200, "max_inflight_appends": 2, "max_committed_bytes_per_ready": 100}
         if copies:
