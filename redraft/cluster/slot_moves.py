@@ -109,8 +109,7 @@ def begin(moves: Moves, last: int, change: MoveSlots, owned: Mapping[GroupId, Sl
     that any move ever had, `owned` has the slots of all shards. Raises RefusedError."""
     if change.to not in owned:
         raise RefusedError(f"there is no shard {change.to}")
-    if not change.slots or not all(0 <= first <= last_slot < SLOT_COUNT for first, last_slot in change.slots):
-        raise RefusedError(f"slots are whole numbers from 0 to {SLOT_COUNT - 1}")
+    refuse_malformed(change.slots)
     wanted = in_ranges(change.slots) - in_ranges(owned[change.to])
     for number, move in moves.items():
         under_way = wanted & in_ranges(move.slots)
@@ -125,6 +124,12 @@ def begin(moves: Moves, last: int, change: MoveSlots, owned: Mapping[GroupId, Sl
             last += 1
             begun[last] = SlotMove(ranges_of(found), source, change.to)
     return begun
+
+
+def refuse_malformed(slots: SlotRanges) -> None:
+    """Raises RefusedError if there is no range, or one that is not a range of slots."""
+    if not slots or not all(0 <= first <= last < SLOT_COUNT for first, last in slots):
+        raise RefusedError(f"slots are whole numbers from 0 to {SLOT_COUNT - 1}")
 
 
 def refuse_under_way(moves: Moves, slots: frozenset[int]) -> None:

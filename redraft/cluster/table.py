@@ -44,7 +44,7 @@ from redraft.cluster.slot_moves import (
 from redraft.cluster.spread import Spreading, first_replicas
 from redraft.ids import FIRST_SHARD_GROUP, MOST_SHARDS, NO_NODE, GroupId, NodeId
 from redraft.levels import FIRST, MOVES, REPLICAS, SHARDS
-from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_in, ranges_of
+from redraft.slots import SlotRanges, in_ranges, ranges_of
 
 MOST_ENDED = 16
 
@@ -306,19 +306,20 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
             raise RefusedError(f"there is no shard {change.group}")
         shards, idle = dict(self.shards), slot_moves.idle(self.moves, self._owned())
         source, moves, newest = shards[change.group], dict(self.moves), max(shards)
-        owned, under_way = bits_of(source.slots), sum(bits_of(each.slots) for each in moves.values())
+        owned, under_way = in_ranges(source.slots), {slot for each in moves.values() for slot in in_ranges(each.slots)}
         for number, slots in enumerate(change.parts, self.last_move + 1):
-            bits = bits_of(slots)
-            if bits & ~owned or bits in (0, owned):
+            part = in_ranges(slots)
+            if not part < owned:
                 raise RefusedError(f"shard {change.group} has not all of these slots, or no others")
             to = idle.pop(0) if idle else (newest := GroupId(newest + 1))
             shards.setdefault(to, ShardRecord((), source.replicas))
             if len(shards) > MOST_SHARDS:
                 raise RefusedError(f"a cluster has at most {MOST_SHARDS} shards")
-            if bits & under_way:
-                slot_moves.refuse_under_way(moves, in_ranges(slots))
-            under_way |= bits
-            moves[number] = slot_moves.SlotMove(ranges_in(bits), change.group, to)
+            slot_moves.refuse_malformed(slots)
+            if not under_way.isdisjoint(part):
+                slot_moves.refuse_under_way(moves, part)
+            under_way |= part
+            moves[number] = slot_moves.SlotMove(ranges_of(part), change.group, to)
         first_shards = self.first_shards or (len(self.shards) if len(shards) > len(self.shards) else 0)
         return structs.replace(self._moving(moves), shards=shards, first_shards=first_shards)
 

@@ -6,14 +6,18 @@ import logging
 
 import hiredis
 import pytest
+from msgspec import structs
 
-from redraft.cluster.changes import Survive
+from redraft.cluster.changes import Found, Survive
 from redraft.cluster.config_group import encode_proposal
-from redraft.cluster.slot_moves import SplitShard
-from redraft.ids import NO_NODE, GroupId
+from redraft.cluster.records import NodeRecord
+from redraft.cluster.slot_moves import RefusedError, SplitShard
+from redraft.cluster.table import Table
+from redraft.ids import NO_NODE, GroupId, NodeId
+from redraft.levels import MOVES
 from redraft.node import splitting
 from redraft.node.splitting import BUSY_LOOKS
-from redraft.slots import key_slot
+from redraft.slots import SlotRanges, key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import WorldOfOne, know_each_other
 
@@ -296,3 +300,21 @@ def test_a_shard_whose_load_is_one_slots_is_left_as_it_is(fleet: Fleet, caplog: 
     ask_for(fleet, ["one"] * 5, BUSY_LOOKS + 2)
     assert owners(fleet) == [16384]
     assert "most of them for one slot" in caplog.text
+
+
+def table_of_two() -> Table:
+    """A table whose first shard has the slots up to 8191."""
+    table = Table().after(Found({NodeId(1): NodeRecord("10.0.0.1:7000")}, 2))
+    return structs.replace(table, level=MOVES)
+
+
+def test_a_part_whose_ranges_overlap_moves_just_their_slots() -> None:
+    """Nodes of all versions apply one log, so they must agree also on an entry that none of them would propose."""
+    table = table_of_two().after(SplitShard(GroupId(1), (((0, 4), (0, 1)),), 0))
+    assert [move.slots for move in table.moves.values()] == [((0, 4),)]
+
+
+@pytest.mark.parametrize("part", [((-1, 1),), ((6, 5), (0, 8))])
+def test_a_part_that_names_no_slots_is_refused_and_stops_no_node(part: SlotRanges) -> None:
+    with pytest.raises(RefusedError):
+        table_of_two().after(SplitShard(GroupId(1), (part,), 0))
