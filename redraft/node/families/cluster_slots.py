@@ -124,7 +124,7 @@ def _figures(node: Side, first: int, last: int) -> Generator[None, None, list[li
     found = [[0] * metrics for _ in range(first, last + 1)]
     for place in sorted({*owners[first : last + 1]}):
         shard = node.sides[place].shard
-        while shard.keyspace.count_slots(COUNTED_KEYS):
+        while shard.keyspace.databases[0].count_slots(COUNTED_KEYS):
             yield
         for slot, count in shard.keyspace.databases[0].count_by_slot().items():
             if first <= slot <= last and owners[slot] == place:
