@@ -13,6 +13,7 @@ import time
 from redraft.addresses import is_loopback, split_address
 from redraft.cli.client import (
     LOOK_SECONDS,
+    NO_ANSWER,
     NodeClient,
     RefusedError,
     Tls,
@@ -23,11 +24,15 @@ from redraft.cli.client import (
     with_port,
 )
 from redraft.cli.parser import Parser
+from redraft.cli.progress import ProgressLine
 from redraft.cluster.invitation import MOST_REPLICAS
 from redraft.errors import UserError
 from redraft.ids import MOST_SHARDS
 
 FOUNDING_SECONDS = 60.0
+STARTING_SECONDS = 30.0
+"""How long a node may take to listen: a script starts the nodes in one line, and founds the cluster in the next.
+Six nodes that start at once on two busy cores have taken more than ten seconds."""
 
 
 def run(words: list[str]) -> int:
@@ -86,7 +91,7 @@ def create(addresses: list[str], shards: int, replicas: int, password: str, tls:
     nodes: list[NodeClient] = []
     try:
         for address in addresses:  # all nodes must answer before the first is told to found the cluster
-            nodes.append(reach(address, password, tls))
+            nodes.append(_wait_for_node(address, password, tls))
             password = password or nodes[-1].password
         for number, (node, address) in enumerate(zip(nodes, addresses, strict=True), 1):
             try:
@@ -97,6 +102,19 @@ def create(addresses: list[str], shards: int, replicas: int, password: str, tls:
         for node in nodes:
             node.close()
     _wait_for_leaders(addresses[0], password, tls)
+
+
+def _wait_for_node(address: str, password: str, tls: Tls | None) -> NodeClient:
+    deadline = time.monotonic() + STARTING_SECONDS
+    line = ProgressLine()
+    while True:
+        try:
+            return reach(address, password, tls)
+        except UserError as error:
+            if error.exit_code != NO_ANSWER or time.monotonic() > deadline:
+                raise
+            line.say(f"{error}; it may be starting, and is given {STARTING_SECONDS:.0f} s")
+        time.sleep(0.2)
 
 
 def _wait_for_leaders(address: str, password: str, tls: Tls | None) -> None:

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from redraft.cli import create
+from redraft.cli.client import NO_ANSWER
+from redraft.errors import UserError
 
 
 @pytest.mark.parametrize(
@@ -26,3 +30,16 @@ def test_a_list_that_cannot_be_right_is_refused(
         create.run(["create", *addresses])
     assert ended.value.code == 2
     assert said in capsys.readouterr().err
+
+
+def test_a_node_that_is_still_starting_is_waited_for_but_not_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+    waited: list[float] = []
+    monkeypatch.setattr(create, "time", Mock(sleep=waited.append, monotonic=lambda: sum(waited)))
+    monkeypatch.setattr(create, "_wait_for_leaders", Mock())
+    refused, node = UserError("redraft: no node answers at a:1", exit_code=NO_ANSWER), Mock(password="")
+    monkeypatch.setattr(create, "reach", Mock(side_effect=[refused, refused, node]))
+    create.create(["a:1"], 1, 3, "", None)
+    node.assert_called_once_with("REDRAFT", "FOUND", "1", "1=a:1", "1", "3")
+    monkeypatch.setattr(create, "reach", Mock(side_effect=refused))
+    with pytest.raises(UserError, match="no node answers at a:1"):
+        create.create(["a:1"], 1, 3, "", None)
