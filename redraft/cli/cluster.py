@@ -128,7 +128,7 @@ def run(name: str, words: list[str]) -> int:
     elif name == "split":
         parser.add_argument("shard", type=int, help="the shard's id")
         how = parser.add_mutually_exclusive_group()
-        how.add_argument("--into", type=int, default=2, metavar="PARTS", help="(default %(default)s)")
+        how.add_argument("--into", type=int, metavar="PARTS", help="(default 2)")
         how.add_argument("--at", type=int, metavar="SLOT", help="have the slots from this one on belong to another")
         parser.add_argument("--again", action="store_true", help="also if its last split was just like this one")
     elif name == "merge":
@@ -241,7 +241,8 @@ def _change(name: str, node: AnyNode, again: Reacher, options: argparse.Namespac
     if name == "move":
         return move(node, options.slots, options.shard, waits=not options.no_wait)
     if name == "split":
-        how = ("INTO", str(options.into)) if options.at is None else ("AT", str(options.at))
+        parts = 2 if options.into is None else options.into  # argparse would let its own default pass beside --at
+        how = ("INTO", str(parts)) if options.at is None else ("AT", str(options.at))
         return split(node, options.shard, *how, *(["AGAIN"] if options.again else []))
     if name == "merge":
         return all_done(wait(node, node("REDRAFT", "MERGE", str(options.shard), str(options.other))))

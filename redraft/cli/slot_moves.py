@@ -111,7 +111,8 @@ def wait(node: Asked, numbers: Collection[int]) -> list[dict[str, Any]]:
             time.sleep(LOOK_SECONDS)
     except KeyboardInterrupt:
         line.clear()
-        print(f"redraft: {_named(numbers)} on; to end it, say redraft cancel", file=sys.stderr)
+        if going := {*numbers} - {number for number, each in known.items() if each["state"] in OVER}:
+            print(f"redraft: {_named(going)} on; redraft cancel MOVE ends one", file=sys.stderr)
         raise
     except UserError as error:
         if error.exit_code != NO_ANSWER:
@@ -124,7 +125,7 @@ def wait(node: Asked, numbers: Collection[int]) -> list[dict[str, Any]]:
 
 def _named(numbers: Collection[int]) -> str:
     """Name moves as the subject of a sentence."""
-    listed = ", ".join(map(str, sorted(numbers)))
+    listed = ", ".join(str(first) if first == last else f"{first}-{last}" for first, last in ranges_of(numbers))
     return f"move {listed} goes" if len(numbers) == 1 else f"moves {listed} go"
 
 

@@ -8,6 +8,7 @@ from typing import Any, cast
 
 import pytest
 
+from redraft.cli import cluster as command_line
 from redraft.cli import slot_moves, slot_weights
 from redraft.cli.client import NO_ANSWER, Asked, NodeClient, RefusedError
 from redraft.cli.slot_moves import cancel, ended_in_words, for_people, in_a_line, move, rebalance_slots, size
@@ -240,3 +241,22 @@ def test_moves_are_told_to_people() -> None:
         "slots 0-4095: from shard 1 to 2, 1000 keys, 2.0 MB in 2.0 s; commands for them waited 7.1 ms"
     )
     assert [size(999), size(2_340), size(5_000_000_000)] == ["999 B", "2.3 kB", "5.0 GB"]
+
+
+def test_a_split_is_not_both_at_a_slot_and_into_halves(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        command_line.run("split", ["1", "--at", "3000", "--into", "2", "-a", "127.0.0.1:1"])
+    assert "not allowed with" in capsys.readouterr().err
+
+
+def test_ctrl_c_names_only_the_moves_that_are_not_over(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def interrupt(_: float) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("redraft.cli.slot_moves.time.sleep", interrupt)
+    cluster = Cluster(([4, 5, 6], [row(3, "done"), row(4, "copies"), row(5, "waits"), row(6, "waits")]))
+    with pytest.raises(KeyboardInterrupt):
+        slot_moves.wait(cast(NodeClient, cluster), [3, 4, 5, 6])
+    assert capsys.readouterr().err == "redraft: moves 4-6 go on; redraft cancel MOVE ends one\n"
