@@ -220,7 +220,7 @@ def test_what_cannot_be_divided_is_refused_in_words(fleet: Fleet) -> None:
         "REDRAFT SPLIT 7 AT 9": "there is no shard 7",
         "REDRAFT SPLIT 1 AT 0": "slot 0 does not divide the slots of shard 1",
         "REDRAFT SPLIT 1 IN 3": "say REDRAFT SPLIT",
-        "REDRAFT MERGE 1 1": "there is no shard 1 to be merged into shard 1",
+        "REDRAFT MERGE 1 1": "shard 1 cannot be merged into itself",
         "REDRAFT MERGE 1 9": "there is no shard 9",
     }.items():
         (reply,) = say(fleet, client, line)

@@ -263,7 +263,9 @@ def merge(context: SessionContext, argv: list[bytes]) -> Any:
     to, emptied = (GroupId(parse.integer_in(word, 1, (1 << 31) - 1, _NOT_A_NUMBER)) for word in argv[2:])
     table = context.node.config.table
     record = table.shards.get(emptied)
-    if record is None or to == emptied:
+    if to == emptied:
+        raise CommandError(f"ERR shard {to} cannot be merged into itself")
+    if record is None:
         raise CommandError(f"ERR there is no shard {emptied} to be merged into shard {to}")
     if to not in table.shards:
         raise CommandError(f"ERR there is no shard {to}")
