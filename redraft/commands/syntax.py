@@ -97,10 +97,10 @@ def _usage(argument: Argument) -> str:
         shown = f"({shown})"
     elif not argument.arguments and argument.kind != "pure-token":
         shown = f"<{argument.name}>"
-    if argument.token:
-        shown = f"{argument.token} {shown}".rstrip()
     if "multiple" in argument.flags:
         shown = f"{shown} ..." if is_optional else f"{shown} [{shown} ...]"
+    if argument.token:
+        shown = f"{argument.token} {shown}".rstrip()
     return f"[{shown}]" if is_optional else shown
 
 

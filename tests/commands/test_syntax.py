@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from redraft.commands import syntax
 from redraft.commands.syntax import Argument, parse, usage
 from redraft.node.families.all import TABLE
 
@@ -72,3 +73,7 @@ def test_every_declared_line_can_be_read() -> None:
 )
 def test_help_shows_a_line_as_redis_does(line: str, shown: str) -> None:
     assert usage(line) == shown
+
+
+def test_help_does_not_repeat_a_token_that_is_said_once() -> None:
+    assert syntax.usage("IMPORT {start end}...") == "IMPORT <start> <end> [<start> <end> ...]"
