@@ -405,8 +405,12 @@ class Machine:
         if isinstance(error, OldCopyError) and self.forgotten:
             told = self.outcast = True
         if isinstance(error, DamagedDataError) and self.up:
-            # The other voters have left since its log was damaged.
-            told = told or any(self.side(group).shard.raft.is_alone for group in self._about_to_drop())
+            # The other voters have left since its log was damaged, perhaps by one of the entries that it has dropped.
+            told = told or any(
+                self.side(group).shard.raft.is_alone
+                or self.cluster.invariants.groups[group].conf_of_commit.voters == (self.id,)
+                for group in self._about_to_drop()
+            )
         if not self.disk.fails and not told and not isinstance(error, DivergedError):
             raise AssertionError(f"node {self.id} stops, and nothing was done to it: {error}") from error
         self.cluster.tell(self, f"stops: {error}")
