@@ -174,6 +174,8 @@ def run(name: str, words: list[str]) -> int:
         print(json.dumps(answer))
     elif name in ("members", "shards"):
         _print_table(answer)
+    elif name == "moves" and not answer:
+        print("no slots have moved")
     elif name == "moves" or (name == "move" and options.no_wait and answer):
         _print_table(for_people(answer, with_bars=sys.stdout.isatty()))
     elif name == "diff":

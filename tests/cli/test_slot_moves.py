@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from typing import Any, cast
 
 import pytest
@@ -260,3 +260,12 @@ def test_ctrl_c_names_only_the_moves_that_are_not_over(
     with pytest.raises(KeyboardInterrupt):
         slot_moves.wait(cast(NodeClient, cluster), [3, 4, 5, 6])
     assert capsys.readouterr().err == "redraft: moves 4-6 go on; redraft cancel MOVE ends one\n"
+
+
+def test_who_asks_for_moves_where_there_were_none_is_told_so(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(command_line, "_change", lambda *_: [])
+    monkeypatch.setattr(command_line, "AnyNode", nullcontext)
+    assert command_line.run("moves", ["-a", "127.0.0.1:1"]) == 0
+    assert capsys.readouterr().out == "no slots have moved\n"
