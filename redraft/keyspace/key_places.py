@@ -30,7 +30,7 @@ from binascii import crc_hqx
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from itertools import repeat
+from itertools import compress, repeat
 from zlib import crc32
 
 from redraft.ids import SLOT_COUNT
@@ -208,6 +208,14 @@ class KeyPlaces:
         if keys is self._ordered:
             self._ordered = None
 
+    def _tidy_ordered(self, keys: list[bytes]) -> None:
+        """Drop what is deleted from the list that is in order. It stays so: a move deletes it a few keys at a time."""
+        held = self._held(keys)
+        if len(held) < len(keys):
+            self._ordered_places = list(compress(self._ordered_places, map({*held}.__contains__, keys)))
+            self._entries -= len(keys) - len(held)
+            keys[:] = held
+
     def _sweep(self) -> None:
         looked_at = 0
         while self._unplaced_runs and looked_at < SWEPT_KEYS:
@@ -255,8 +263,8 @@ class KeyPlaces:
         and themselves. Nothing may change meanwhile."""
         self.settle(self._entries)
         for list_end, keys in self._lists_from(first):
-            if keys is self._ordered and len(self._held(keys)) < len(keys):
-                self._ordered = None  # so that what was deleted since is dropped
+            if keys is self._ordered and len(keys) == len(self._ordered_places):
+                self._tidy_ordered(keys)
             places = self._in_order(keys) if keys else []
             start, stop = bisect_left(places, first), bisect_left(places, end)
             if start < stop:

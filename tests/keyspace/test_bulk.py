@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from random import Random
+from unittest import mock
 
 import pytest
 
@@ -94,3 +95,16 @@ def test_all_replicas_delete_the_same_keys_of_slots_and_their_next_flush_knows(s
         del left[:limit]
     assert keyspace.delete_slots(slots, limit) == 0
     keyspace.check()
+
+
+def test_a_list_of_places_is_put_in_order_once_however_few_keys_go_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(key_places, "ONE_LIST_KEYS", 1000)
+    database = Database(1)
+    keys = [b"%d" % number for number in range(500)]
+    database.replace_all(keys, keys)
+    with mock.patch.object(key_places, "_places_of", side_effect=key_places._places_of) as places_of:
+        for gone in range(10, 500, 10):
+            assert database.delete_first(0, key_places.PLACES, 10) == 10
+            assert {*database.keys_from(b"")} == {*sorted(keys, key=key_places.place_of)[gone:]}
+    assert places_of.call_count == 1
+    database.check()
