@@ -249,7 +249,7 @@ def test_keys_that_a_move_has_brought_are_not_dropped_on_the_word_of_a_table_tha
 
 def test_a_lost_seal_that_would_take_slots_from_their_owner_is_refused(case: Case) -> None:
     """The source has heard of a later move than the owner, so its claim would win."""
-    move(case.split(), b"REDRAFT SPLIT 1")
+    move(case.split(), b"REDRAFT SPLIT 1 AGAIN")
     case.kill()
     case.lose(1, b"SEAL\r\n$1\r\n1\r\n")
     assert "its lost entries have given slots to shard 2" in case.refusal()
