@@ -298,7 +298,7 @@ class Faults:
         if there >= MOST_SHARDS:
             return self._move()
         shard = str(self._random.randint(1, there))
-        reply = self._nodes.ask(self._random.choice(self._nodes.ids), "REDRAFT", "SPLIT", shard)
+        reply = self._nodes.ask(self._random.choice(self._nodes.ids), "REDRAFT", "SPLIT", shard, "AGAIN")
         return f"shard {shard}: {reply!r}"
 
     # The network.

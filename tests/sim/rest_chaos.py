@@ -150,7 +150,7 @@ class RestChaos:
                 self._leave_behind(leader, behind)
 
         self._prepare(forgets, 6, leader_goes)
-        Asking(cluster, random.choice(up), ("REDRAFT", "SPLIT", random.choice(groups[1:])))
+        Asking(cluster, random.choice(up), ("REDRAFT", "SPLIT", random.choice(groups[1:]), "AGAIN"))
         look(LONGEST_NS // LOOK_NS)
         return True
 

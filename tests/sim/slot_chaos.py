@@ -60,7 +60,7 @@ class SlotChaos:
             if moves and random.random() < 0.3:
                 command = ("REDRAFT", "CANCEL", random.choice(moves))
             elif random.random() < 0.1 + (len(cluster.groups) == 2) and len(cluster.groups) < MOST_GROUPS:
-                command = ("REDRAFT", "SPLIT", shard)
+                command = ("REDRAFT", "SPLIT", shard, "AGAIN")
             machine = random.choice(up)
             kind, commands = str(command[1]).lower(), [command]
             if kind == "move":
