@@ -99,9 +99,11 @@ class Moving:
         unprepared = self._prepare(table.moves)
         for number in active(table.moves) if table.moves else ():
             move = table.moves[number]
-            if max(place_of(move.source), place_of(move.to)) >= len(node.sides) or unprepared & {move.source, move.to}:
-                continue  # the shard will be made here in a moment, or its keys are still to be found by slot
+            if max(place_of(move.source), place_of(move.to)) >= len(node.sides):
+                continue  # the shard will be made here in a moment
             side = node.sides[place_of(move.source)]
+            if unprepared & {move.source, move.to} and not (move.is_cancelled or is_sealed(side, number)):
+                continue  # a move that is only to be ended needs no keys by slot
             if side.shard.raft.leader is not None:
                 side.stir()  # a shard that rests does not know whether it serves
             pause_us = self._pauses.look(number, node.clock.monotonic_ns(), is_sealed=self._is_shut(side, number))
@@ -125,9 +127,9 @@ class Moving:
         return leaving is not None and not leaving.is_given and number not in self._node.slot_map.done
 
     def _prepare(self, moves: Moves) -> set[GroupId]:
-        """Index or count by slot some keys of the local shards whose slots move, one shard after the other. Returns the
+        """Index or count by slot some keys of the local shards whose slots move, in the order of the moves. Returns the
         shards that are not finished yet."""
-        groups = sorted({group for move in moves.values() for group in (move.source, move.to)})
+        groups = dict.fromkeys(group for move in moves.values() for group in (move.source, move.to))
         sides = [side for group in groups for side in self._node.sides[place_of(group) : place_of(group) + 1]]
         keys, unprepared = PREPARED_KEYS * (QUIET_FACTOR if self._pace.is_quiet() else 1), set[GroupId]()
         for side in sides:

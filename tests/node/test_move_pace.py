@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.cluster.slot_moves import MoveSlots
+from redraft.cluster.slot_moves import CancelMove, MoveSlots
 from redraft.ids import GroupId
+from redraft.keyspace.keyspace import Keyspace
 from redraft.node import move_carrier, move_pace, move_parts
 from redraft.node.move_pace import MovePace
+from redraft.node.talks import Line
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, say
 from support.shards import fleet_of_four
@@ -74,3 +76,25 @@ def test_a_node_that_only_follows_is_busy_too(monkeypatch: pytest.MonkeyPatch) -
     monkeypatch.setattr(fleet[3].node.moving._pace, "look", lambda commands, _: found.append(commands))
     fleet.pass_time(RAFT_TICK_MS)
     assert found[0] >= 1000
+
+
+@pytest.mark.parametrize("is_sealed", [False, True])
+def test_a_move_that_is_sealed_or_cancelled_waits_for_no_count(
+    monkeypatch: pytest.MonkeyPatch, is_sealed: bool
+) -> None:
+    """After a start, to count takes seconds, for which the slots would stay shut."""
+    fleet = fleet_of_four()
+    monkeypatch.setattr(Keyspace, "count_slots", lambda *_: True)
+    fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet.pass_time(10 * RAFT_TICK_MS)
+    assert not fleet[2].node.moving.progress
+    if is_sealed:
+        seal = [b"REDRAFT", b"SEAL", b"1", b"4096-8191", b"4096-8191"]
+        side = fleet[2].node.sides[1]
+        Line(fleet[2].node, side).say_here(seal, side.shard.raft.term)
+    else:
+        fleet[3].node.changes.ask(CancelMove(1), lambda _: None)
+    fleet.pass_time(10 * RAFT_TICK_MS)
+    key = next(key for key in map(str, range(99)) if key_slot(key.encode()) // 4096 == 1)
+    assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
+    assert bool(fleet[2].node.config.table.moves) is is_sealed
