@@ -21,6 +21,7 @@ BUSY_A_SECOND = 500
 LOOK_MS = 100
 """The shortest interval over which commands are counted."""
 LONGEST_LOOK_MS = 1000
+"""Commands of a longer interval count as if they had all come within this one."""
 FULL_HASTE = 64
 """The haste of a move that never rests."""
 

@@ -103,7 +103,7 @@ class Moving:
                 continue  # the shard will be made here in a moment
             side = node.sides[place_of(move.source)]
             if unprepared & {move.source, move.to} and not (move.is_cancelled or is_sealed(side, number)):
-                continue  # a move that is only to be ended needs no keys by slot
+                continue  # its keys are still to be found by slot, which a cancelled or sealed move does not need
             if side.shard.raft.leader is not None:
                 side.stir()  # a shard that rests does not know whether it serves
             pause_us = self._pauses.look(number, node.clock.monotonic_ns(), is_sealed=self._is_shut(side, number))
