@@ -15,7 +15,8 @@ Level 10 has slots that move from shard to shard (`cluster.slot_moves`). Level 1
 shard owns which slots (`node.settling`), and shards that rest (`node.resting`). Level 12 has RESTORE-ASKING, and large
 values that move in portions (`node.move_parts`). A node that knows level 13 is told the members' incarnations when it
 joins (`node.membership`). Level 14 has checksums in the entries of each node's log (`storage.log_records`).
-Level 15 has moves that bring keys in bulk, and do not send them to nodes that have them (`node.abridging`).
+Level 15 has moves that bring keys in bulk, and do not send them to nodes that have them (`node.abridging`). Level 16
+has a first shard and a config group that rest, too (`node.resting`).
 """
 
 FIRST = 1
@@ -36,5 +37,6 @@ PORTIONS = 12
 INCARNATIONS = 13
 LOG_CHECKSUMS = 14
 BULKS = 15
-NEWEST = 15
+ALL_RESTING = 16
+NEWEST = 16
 """What this version knows."""

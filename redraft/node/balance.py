@@ -48,8 +48,9 @@ class Side(Protocol):
 
     clocks: Clocks
     leadership: Leadership
-    serves: bool
     shard: Shard
+
+    def is_in_charge(self) -> bool: ...
 
 
 class Host(Protocol):
@@ -98,7 +99,7 @@ class Balance:
             group, raft = side.shard.group, side.shard.raft
             if raft.leader is None and raft.leader_id != NO_NODE:
                 raft.successor = self.homes(raft.leader_id).get(group, NO_NODE)
-            if not side.serves:
+            if not side.is_in_charge():
                 self._since_ns.pop(group, None)
             elif now_ns - self._since_ns.setdefault(group, now_ns) >= SETTLED_NS:
                 self._since_ns[group] = now_ns

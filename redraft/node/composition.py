@@ -317,6 +317,7 @@ def _add_config(node: Node, config: ConfigGroup) -> None:
     node.config = config
     node.table.allow(config.table.level)
     rafts = {side.shard.group: side.shard.raft for side in node.sides}
+    config.raft.on_asked = node.resting.config.stir
     node.pace = Pace(node.settings, config.raft, list(rafts.values()))
     node.liveness = Liveness(node.settings, node.clock, node.peers, {config.group: config.raft, **rafts})
     node.stopping = Stopping(node.desk, node.clock, config.raft, node.sides)

@@ -63,6 +63,9 @@ ELSEWHERE_MS = FRESH_NS // 1_000_000 + HEARD_MS
 """What other nodes say about a process counts only if they say it so long after its rival has come."""
 BEAT_MS = 450
 """The interval between two beats."""
+IN_STEP_TICKS = 1
+"""A node that hears the beat of one with a lower id beats too, unless it has within so many ticks. So all beat at about
+the same time, and an idle node wakes once for all of them."""
 BEATS_KEPT = 32
 
 
@@ -84,6 +87,9 @@ class Host(Protocol):
 
     @property
     def incoming(self) -> Receiver: ...
+
+    @property
+    def id(self) -> NodeId: ...
 
 
 class _Contender(NamedTuple):
@@ -118,7 +124,7 @@ class Door:
         """The beat of tick 0. It is random, so that an echo of an earlier process's beat is recognised."""
         self._beats_ns: dict[int, int] = {}
         """When beats have left, by their ticks."""
-        self._beat_due = 0
+        self._beaten_at = self._beat_due = 0
         self._told_of_foreign = False
         self._silent: set[NodeId] = set()
         """The nodes that have a link to this one but show no sign on it that they are there."""
@@ -236,7 +242,7 @@ class Door:
         self._beats_ns.setdefault(self.now, now_ns)
         if len(self._beats_ns) > BEATS_KEPT:
             del self._beats_ns[min(self._beats_ns)]
-        self._beat_due = self.now + max(1, BEAT_MS // node.settings.heartbeat_interval)
+        self._beaten_at, self._beat_due = self.now, self.now + max(1, BEAT_MS // node.settings.heartbeat_interval)
         node.peers.keep_alive(run_ids, self._first_beat + self.now)
 
     # As things happen.
@@ -297,6 +303,8 @@ class Door:
         if frame.beat:
             link.beat = frame.beat
             self._node.peers.echo(sender, frame.beat)
+            if sender < self._node.id and self.now - self._beaten_at > IN_STEP_TICKS:
+                self._beat_due = self.now
         at = frame.echo - self._first_beat
         if link.alive_at < at <= self.now:
             link.alive_at, link.alive_ns = at, self._beats_ns.get(at, link.alive_ns)

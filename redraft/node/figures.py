@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 class Side(Protocol):
     """A node's side of a shard."""
 
+    rests: bool
     shard: Shard
 
 
@@ -70,7 +71,7 @@ def raft(node: Host) -> dict[str, Any]:
 
 def shards(node: Host) -> dict[str, Any]:
     """The shards that this node has."""
-    lines: dict[str, Any] = {"shards": len(node.sides), "shards_at_rest": len(node.sides) - len(node.awake)}
+    lines: dict[str, Any] = {"shards": len(node.sides), "shards_at_rest": sum([side.rests for side in node.sides])}
     table = node.config.table
     lines["slot_moves"] = len(table.moves)
     lines["slot_move_last_pause_usec"] = table.last_pause_us()

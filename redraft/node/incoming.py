@@ -335,6 +335,8 @@ class Incoming:
         elif isinstance(message, InstallSnapshot):
             raise FrameError("a snapshot of the config group, which has none")
         else:
+            if node.config.raft.rests and not node.config.raft.has_heard(message):
+                node.resting.config.stir()
             _step(node.config.raft, group, message)
 
 

@@ -172,7 +172,7 @@ class Node(Side):
         if not self.loading:
             now_ms = self.monotonic_ms()
             if self.resting.tick():
-                self.awake = [side for side in self.awake if not side.rests]
+                self.awake = [side for side in self.awake if side is self or not side.rests]
             self.resting.wake_needed()
             for side in self.awake:
                 side.visit()

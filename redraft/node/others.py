@@ -281,7 +281,7 @@ class Others:
                     known = known.as_of_newest()  # the sender may not have been told yet that it lacks this life
                 known = structs.replace(known, later_token=life.token, later_number=life.number)
             self._remember(sender, group, known)
-            if raft.rests and raft.leader_id == sender:
+            if raft.rests and raft.leader_id == sender and group != CONFIG_GROUP:  # that one notices (`must_wake`)
                 self._node.sides[group - FIRST_SHARD_GROUP].stir()  # it leads no more, and nothing else would say so
             raft.distrust(sender, knows_it=told.forgetful)
             return

@@ -24,8 +24,8 @@ MOST_PULSE_BYTES = 32 * 1024
 STALL_INTERVALS = 2
 """After so many heartbeats without a finished tick the main thread counts as held up."""
 ASLEEP_INTERVALS = 3
-"""While the main thread sleeps, for so many heartbeats at most, the pulse's interval is this many times longer. What
-holds it up then is excused a little later, and still before anybody has waited for an election timeout."""
+"""While the main thread sleeps, the pulse's interval is this many times longer; and it sleeps for so many heartbeats at
+most unless all groups rest. What holds it up then is excused a little later, and still before anybody misses it."""
 MOST_SENDERS = 64
 """The most nodes for which the board records incoming bytes."""
 

@@ -72,8 +72,9 @@ class RaftClock:
             self._sleeps = True
             # What was read just now may be later than the tick that is due by now: that is not made up for.
             self._ticked_ns = max(self._ticked_ns, node.clock.monotonic_ns() - tick_ns)
-            # Other nodes will wake it soon, so its pulse reports it as held up if it has not woken by then.
-            node.liveness.expect_progress(self._ticked_ns + min(ahead - 1, ASLEEP_INTERVALS) * tick_ns)
+            # Its pulse reports it as held up if it has not woken by then. Heartbeats, if there are any, wake it sooner.
+            asleep = min(ahead - 1, ASLEEP_INTERVALS) if node.resting.has_heartbeats() else ahead - 1
+            node.liveness.expect_progress(self._ticked_ns + asleep * tick_ns)
         self.next_ns = self._ticked_ns + ahead * tick_ns
 
     def wake(self) -> None:

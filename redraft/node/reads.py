@@ -384,9 +384,8 @@ class Reads:
             commit = message.commit if isinstance(message, Append) else message.whole_commit
             self._leader_commit = max(self._leader_commit, commit)
 
-    def on_risen(self, silent_ms: int) -> None:
-        """The shard has woken. Its leader sent no heartbeats during the rest, but was known to be alive `silent_ms`
-        ago."""
+    def on_alive(self, silent_ms: int) -> None:
+        """The leader sends no heartbeats during a rest, but was known to be alive `silent_ms` ago."""
         if self._last_heard_ns:
             self._last_heard_ns = self._node.clock.monotonic_ns() - silent_ms * 1_000_000
 

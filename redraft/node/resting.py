@@ -16,19 +16,23 @@ A node that has nothing of a shard only wants to know who leads it, and that is 
 
 What rests has no lease, so the first read after a rest waits for a round of heartbeats.
 
-The first shard and the config group never rest: by them the others know who lives. When only they are awake, and
-nothing happens there either, the node sleeps through the Raft ticks in which nothing is due (`raft_clock`).
+When no further shard is awake, and nothing happens in the first one, the node sleeps through the Raft ticks in which
+nothing is due (`raft_clock`). Most clusters have only that shard, and a rest costs something: the first read waits, and
+a leader that falls silent is missed half a second later. So the first shard rests much later than the others, and
+whatever a client says counts as its work; the config group rests only after it. Their members still get the node's
+ticks, and only count them. Then the beats of the nodes are all that is left.
 
-Invariant: a side is in `Node.awake` or rests; the first one is always awake.
+Invariants: a further side is in `Node.awake` or rests, and the first one is always there; no member of a group rests
+whose leader's node was found silent.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import TYPE_CHECKING, Protocol
 
 from redraft.ids import NO_NODE, NodeId
-from redraft.levels import RESTING
+from redraft.levels import ALL_RESTING, RESTING
 from redraft.node.door import BEAT_MS
 from redraft.node.room import RESERVE
 
@@ -50,6 +54,8 @@ if TYPE_CHECKING:
 
 IDLE_TICKS = 40
 """Raft ticks without work after which a shard may rest, and the node sleep."""
+FIRST_FACTOR = 5
+"""The first shard waits this many times as long."""
 MANY_AWAKE = 64
 """Where more shards than this are awake, they rest sooner in proportion. Heartbeats for a thousand take more than a
 node has: its ticks would grow long, and so would the wait for the rest that ends it."""
@@ -57,6 +63,8 @@ LEAST_IDLE_TICKS = 3
 """However many are awake, a shard rests after no fewer ticks without work."""
 SOON_MS = 10_000
 """A shard does not rest if one of its keys is over by then."""
+ALONE_MS = 1000
+"""How long the only node of a cluster sleeps, once it has been idle for `IDLE_TICKS`."""
 
 
 class Work(Protocol):
@@ -68,7 +76,7 @@ class Work(Protocol):
 class Hears(Protocol):
     """Knows how long a shard's leader has been silent."""
 
-    def on_risen(self, silent_ms: int) -> None: ...
+    def on_alive(self, silent_ms: int) -> None: ...
 
 
 class Asks(Protocol):
@@ -78,10 +86,22 @@ class Asks(Protocol):
     def is_idle(self) -> bool: ...
 
 
-class Side(Protocol):
+class Sleeper(Protocol):
+    """What rests and wakes with a group's member: a side, or `ConfigRest`."""
+
+    @property
+    def rests(self) -> bool: ...
+
+    def stir(self) -> None: ...
+
+    def rise(self, silent_ticks: int) -> None: ...
+
+
+class Side(Sleeper, Protocol):
     """What this module needs from a node's side of a shard."""
 
     idle_ticks: int
+    place: int
     rests: bool
     room: Room
     shard: Shard
@@ -95,10 +115,6 @@ class Side(Protocol):
 
     @property
     def replica(self) -> Work: ...
-
-    def stir(self) -> None: ...
-
-    def rise(self, silent_ticks: int) -> None: ...
 
     def evictable_bytes(self) -> int: ...
 
@@ -126,15 +142,39 @@ class Host(Protocol):
     def monotonic_ms(self) -> int: ...
 
 
+class ConfigRest:
+    """The rest of the config group, which has no side."""
+
+    def __init__(self, node: Host) -> None:
+        self._node = node
+        self.woke_at = 0
+        """The Raft tick in which it was last woken."""
+
+    @property
+    def rests(self) -> bool:
+        """Whether its member here rests."""
+        return self._node.config.raft.rests
+
+    def stir(self) -> None:
+        """There is something to do in the group."""
+        self.rise(0)
+
+    def rise(self, silent_ticks: int) -> None:
+        """Rest no more; from the leader's node nothing has come for `silent_ticks`."""
+        self.woke_at = self._node.door.now
+        self._node.config.raft.wake(self._node.monotonic_ms(), 0, silent_ticks)
+
+
 class Resting:
     """The shards of one node that rest, and those that do not."""
 
     def __init__(self, node: Host) -> None:
         self._node = node
         self.patience_ticks = IDLE_TICKS
+        self.config = ConfigRest(node)
         self._ticks = 0
         self._rest_began_at: dict[int, int] = {}
-        """When each shard that rests began to, in ticks."""
+        """When each further shard that rests began to, in ticks."""
         self._expiry_timers: dict[int, Timer] = {}
         """For each resting shard with expiring keys, the timer that wakes it."""
         self._last_frame_at: dict[NodeId, int] = {}
@@ -147,36 +187,70 @@ class Resting:
         """A Raft tick: check which shards may rest. Returns whether a side in `Node.awake` has begun to rest."""
         self.skip_ticks(1)
         node, begun = self._node, 0
-        if not self._has_rests():
-            return False
         is_full, patience_ticks = self._is_full(), self.patience_ticks
         if len(node.awake) > MANY_AWAKE:
             patience_ticks = max(LEAST_IDLE_TICKS, patience_ticks * MANY_AWAKE // len(node.awake))
         for side in node.awake[1:]:
-            raft = side.shard.raft
-            if raft.rests and side.idle_ticks == 1:  # it got work after the rest was announced
-                raft.wake(node.monotonic_ms(), 0)
-            elif (raft.rests or self._is_outside(side, patience_ticks)) and not raft.has_ready():
-                # The announcement was sent, and what came with it is durable.
-                self._begin(side)
-                begun += 1
-            elif (
-                side.idle_ticks > patience_ticks
-                and raft.may_rest(self._absent_from(raft))
-                and not side.shard.keyspace.waiters.by_token
-                and not (_has_work(side, SOON_MS) or (is_full and side.evictable_bytes()))
-            ):
-                raft.rest()
+            begun += self._look_at(side, patience_ticks, is_full)
+        self._look_at_first(is_full)
+        self._look_at_config()
         return begun > 0
 
-    def _has_rests(self) -> bool:
-        return len(self._node.sides) > 1 and self._node.config.table.level >= RESTING
+    def _look_at(self, side: Side, patience_ticks: int, is_full: bool) -> bool:
+        """Take the next step towards the rest of a side that is awake; return whether that has begun."""
+        raft = side.shard.raft
+        # A follower rests with its leader whatever level it knows of: its own table may be behind.
+        may_begin = self._node.config.table.level >= (RESTING if side.place else ALL_RESTING)
+        if raft.rests and side.idle_ticks == 1:  # it got work after the rest was announced
+            raft.wake(self._node.monotonic_ms(), 0)
+        elif raft.rests and raft.leader_id in self._silent:  # it fell silent while this member waited for its disk
+            raft.wake(self._node.monotonic_ms(), 0, self._election_ticks())
+        elif (raft.rests or (may_begin and self._is_outside(side, patience_ticks))) and not raft.has_ready():
+            # The announcement was sent, and what came with it is durable.
+            self._begin(side)
+        elif (
+            may_begin
+            and side.idle_ticks > patience_ticks
+            and raft.may_rest(self._absent_from(raft))
+            and not side.shard.keyspace.waiters.by_token
+            and not (_has_work(side, SOON_MS) or (is_full and side.evictable_bytes()))
+        ):
+            raft.rest()
+        return side.rests
+
+    def _look_at_first(self, is_full: bool) -> None:
+        side = self._node.sides[0]
+        raft = side.shard.raft
+        if side.rests and raft.must_wake():
+            side.stir()
+        if side.rests:
+            silent_ticks = self._ticks - self._last_frame_at.get(raft.leader_id, self._ticks)
+            side.reads.on_alive(silent_ticks * self._node.settings.heartbeat_interval)
+        elif not raft.is_alone:
+            self._look_at(side, FIRST_FACTOR * self.patience_ticks, is_full)
+
+    def _look_at_config(self) -> None:
+        node = self._node
+        raft = node.config.raft
+        if raft.must_wake():
+            self.config.stir()
+        elif (
+            node.sides[0].rests
+            and not raft.rests
+            and node.door.now - self.config.woke_at > self.patience_ticks
+            and raft.may_rest(self._absent_from(raft))
+        ):
+            raft.rest()
+
+    def _sleepers(self) -> Iterator[tuple[RaftNode, Sleeper]]:
+        """This node's member of each group, with what wakes it."""
+        yield self._node.config.raft, self.config
+        for side in self._node.sides:
+            yield side.shard.raft, side
 
     def wake_needed(self) -> None:
         """Behind `tick`, when no side that rests is in `Node.awake` any more: wake those that must not rest."""
         node = self._node
-        if not self._has_rests():
-            return
         for side in node.sides if self._is_full() else ():
             if side.rests and side.shard.raft.leader is not None and side.evictable_bytes():
                 side.stir()
@@ -186,9 +260,11 @@ class Resting:
         self._listen()
 
     def check(self) -> None:
-        """Assert the invariant."""
+        """Assert the invariants."""
         awake = [side.shard.group for side in self._node.awake]
-        assert sorted(awake) == [side.shard.group for side in self._node.sides if not side.rests]
+        assert sorted(awake) == [side.shard.group for side in self._node.sides if not (side.rests and side.place)]
+        for raft, sleeper in self._sleepers():
+            assert not (sleeper.rests and _follows(raft, self._silent)), "it rests with a leader that is silent"
 
     def _is_outside(self, side: Side, patience_ticks: int) -> bool:
         """Whether this node has nothing of a shard, knows who leads it, and has nothing to ask there."""
@@ -210,7 +286,7 @@ class Resting:
         if not side.idle_ticks or len(node.awake) > 1:
             return 1
         raft, table = side.shard.raft, node.config.table
-        if side.idle_ticks <= self.patience_ticks and not raft.is_alone:
+        if (side.idle_ticks <= self.patience_ticks and not raft.is_alone) or (raft.rests and not side.rests):
             return 1
         if node.founding.under_way or node.shutdown_requested is not None or node.changes.pending():
             return 1
@@ -221,10 +297,16 @@ class Resting:
         if any(node.liveness.excuses(each.leader_id) for each in (raft, node.config.raft)):
             return 1  # for how long that goes on is counted in ticks (`liveness`)
         due = min(part.ticks_to_due() for part in (raft, node.config.raft, node.door))
-        if len(node.sides) > 1:  # those that rest are to wake in time when a node is silent
-            heard = [heard for peer, heard in self._last_frame_at.items() if peer not in self._silent]
-            due = min(due, min(heard, default=self._ticks) + self._patience_ticks() + 1 - self._ticks)
+        is_lonely = raft.is_alone and len(table.nodes) == 1 and side.idle_ticks > self.patience_ticks
+        if is_lonely and due > 1 and not _has_work(side, ALONE_MS):
+            return max(due, ALONE_MS // node.settings.heartbeat_interval)
+        if heard := [heard for peer, heard in self._last_frame_at.items() if peer not in self._silent]:
+            due = min(due, min(heard) + self._patience_ticks() + 1 - self._ticks)  # those that rest are to wake in time
         return max(1, due)
+
+    def has_heartbeats(self) -> bool:
+        """Whether the first shard or the config group is awake, so that heartbeats wake the node."""
+        return not (self._node.sides[0].rests and self.config.rests)
 
     def _is_full(self) -> bool:
         """Whether keys may soon have to go to make room. They go from all shards alike, so a shard with keys stays
@@ -234,8 +316,9 @@ class Resting:
 
     def _begin(self, side: Side) -> None:
         side.rests = True
-        self._node.liveness.on_rest(side.shard.group)
-        self._rest_began_at[side.shard.group] = self._ticks
+        if side.place:  # else ticks go on
+            self._node.liveness.on_rest(side.shard.group)
+            self._rest_began_at[side.shard.group] = self._ticks
         due_ms = [database.due[0][0] for database in side.shard.keyspace.parts() if database.due]
         if due_ms and side.shard.raft.leader is not None:
             left_ms = max(0, min(due_ms) - side.clocks.now_ms())
@@ -248,9 +331,9 @@ class Resting:
         self._node.liveness.on_wake(side.shard.group)
         if (timer := self._expiry_timers.pop(side.shard.group, None)) is not None:
             timer.cancel()
-        ticks = self._ticks - self._rest_began_at.pop(side.shard.group)
+        ticks = self._ticks - self._rest_began_at.pop(side.shard.group, self._ticks)
         side.shard.raft.wake(self._node.monotonic_ms(), ticks, silent_ticks)
-        side.reads.on_risen(silent_ticks * self._node.settings.heartbeat_interval)
+        side.reads.on_alive(silent_ticks * self._node.settings.heartbeat_interval)
 
     # Other nodes.
 
@@ -284,9 +367,9 @@ class Resting:
             if not self._node.liveness.excuses(peer):
                 self._silent.add(peer)
                 self._on_absent(peer)
-                for side in self._node.awake:
-                    if side.shard.raft.leader_id == peer:
-                        side.shard.raft.miss_leader(self._election_ticks())
+                for raft in (self._node.config.raft, *[side.shard.raft for side in self._node.awake]):
+                    if raft.leader_id == peer:
+                        raft.miss_leader(self._election_ticks())
                 self._wake_followers_of(peer, self._election_ticks())
 
     def _election_ticks(self) -> int:
@@ -306,26 +389,28 @@ class Resting:
         return () if raft.leader is None else raft.leader.followers.keys() - self._present
 
     def _on_absent(self, peer: NodeId) -> None:
-        """Wake the shards that are led here, and lack a majority without a node."""
+        """Wake the groups that are led here, and lack a majority without a node."""
         self._present.discard(peer)
-        for side in self._node.sides:
-            raft = side.shard.raft
+        for raft, sleeper in self._sleepers():
             if raft.rests and raft.leader is not None and not raft.leader.can_do_without(self._absent_from(raft)):
-                side.stir()
+                sleeper.stir()
 
     def _wake_followers_of(self, peer: NodeId, silent_ticks: int) -> None:
-        """Wake the shards that a node leads; it was silent for `silent_ticks`."""
-        for side in self._node.sides:
-            raft = side.shard.raft
-            if side.rests and raft.leader_id == peer and peer in raft.conf.members():
-                side.rise(silent_ticks)
+        """Wake the groups that a node leads; it was silent for `silent_ticks`."""
+        for raft, sleeper in self._sleepers():
+            if sleeper.rests and _follows(raft, (peer,)):
+                sleeper.rise(silent_ticks)
 
     def _wake_leaders_of(self, peer: NodeId) -> None:
-        """Wake the shards that are led here and of which a node is a member: it may lack entries, or know no leader."""
-        for side in self._node.sides:
-            raft = side.shard.raft
+        """Wake the groups that are led here and of which a node is a member: it may lack entries, or know no leader."""
+        for raft, sleeper in self._sleepers():
             if raft.rests and raft.leader is not None and peer in raft.leader.followers:
-                side.stir()
+                sleeper.stir()
+
+
+def _follows(raft: RaftNode, peers: Collection[NodeId]) -> bool:
+    """Whether a member's leader is one of some nodes. (One that is outside of its group follows nobody.)"""
+    return raft.leader_id in peers and raft.leader_id in raft.conf.members()
 
 
 def _has_work(side: Side, soon_ms: int) -> bool:

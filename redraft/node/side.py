@@ -48,7 +48,7 @@ class Side(Parts):
     visited: list[Side]
     """The sides that have work: only they are visited by ticks."""
     awake: list[Side]
-    """The sides that get Raft ticks (`resting`)."""
+    """The sides that get Raft ticks: the first one, and those that do not rest (`resting`)."""
     switch: Switch | None
     """Takes commands to their sides; None while there is only one side."""
 
@@ -56,7 +56,7 @@ class Side(Parts):
     is_stirred = False
     """Whether something has stirred this side since the last tick began: it is visited in the next one at least."""
     rests = False
-    """Whether Raft ticks skip this side."""
+    """Whether this side's group has no heartbeats and no elections for now."""
     idle_ticks = 0
     """Raft ticks since this side last had work."""
 
@@ -72,7 +72,8 @@ class Side(Parts):
     def rise(self, silent_ticks: int = 0) -> None:
         """This side rests no more; from its leader's node nothing has come for `silent_ticks`."""
         self.whole.raft_clock.wake()
-        self.whole.awake.append(self)
+        if self is not self.whole:
+            self.whole.awake.append(self)
         self.resting.wake(self, silent_ticks)
         self.visit()
 
@@ -164,6 +165,11 @@ class Side(Parts):
     def id(self) -> NodeId:
         """The id of this node."""
         return self.shard.raft.id
+
+    def is_in_charge(self) -> bool:
+        """Whether this node serves the shard, or leads it and has no lease only because of a rest."""
+        leader = self.shard.raft.leader
+        return self.serves or (leader is not None and (self.rests or leader.is_waking()))
 
     def monotonic_ms(self) -> int:
         """The time that leases go by, now."""

@@ -45,6 +45,8 @@ class Side(Protocol):
     serves: bool
     shard: Shard
 
+    def is_in_charge(self) -> bool: ...
+
 
 class Host(Protocol):
     """What this module needs from the node."""
@@ -106,7 +108,7 @@ class Splitting:
         """How a shard is to be divided whose keys take too much. Keys that have left take memory until they are
         deleted, so nothing is decided before that."""
         limit, keyspace = self._node.settings.auto_split, side.shard.keyspace
-        if not limit or not side.serves or keyspace.hidden() or keyspace.memory_bytes() <= limit:
+        if not limit or not side.is_in_charge() or keyspace.hidden() or keyspace.memory_bytes() <= limit:
             return None
         log.info("shard %d has more than %d bytes: half of its slots go to another", side.shard.group, limit)
         return into_parts(slots, 2)

@@ -376,6 +376,10 @@ class Leader:
         self.heartbeat(now_ms)
         self._waking_round = self._rounds.newest
 
+    def is_waking(self) -> bool:
+        """Whether a majority has yet to answer the round that has ended the last rest."""
+        return quorum.reached(self._conf, self._answered_round) < self._waking_round
+
     def hear_pulse(self, member: NodeId) -> None:
         """A follower's pulse has come: it counts for the check of the quorum, but as no answer to any round."""
         if member in self.followers:

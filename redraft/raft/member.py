@@ -214,9 +214,10 @@ class RaftNode:
 
     def tick(self, now_ms: int) -> None:
         """A tick of the group's clock has passed; it is `now_ms`."""
+        if self.rests:
+            self.skip_ticks(1)  # a heartbeat now would be answered, and a late answer would end the rest
+            return
         if self.leader is not None:
-            if self.rests:
-                return  # a heartbeat now would be answered, and a late answer would end the rest
             if not self.leader.tick(now_ms):
                 self._become_follower(self.term, NO_NODE)
             elif self.conf.auto_leave and self.leader.may_change():
@@ -239,7 +240,7 @@ class RaftNode:
     def ticks_to_due(self) -> int:
         """In how many ticks `tick` must be called next, if nothing happens before: 1, unless the group is idle and its
         leader known. A leader sends heartbeats only in `tick`, never in `skip_ticks`."""
-        if self.conf.is_unknown and not self.has_ready():
+        if (self.rests or self.conf.is_unknown) and not self.has_ready():
             return _NEVER
         if self.forgetful or self.waits_for_forgetful() or self.conf.outgoing or self.has_ready():
             return 1
@@ -276,13 +277,17 @@ class RaftNode:
         self.rests = has_all and not (self.forgetful or self._must_persist_vote())
         return self.rests
 
-    def has_heard(self, message: Heartbeat | HeartbeatReply) -> bool:
+    def must_wake(self) -> bool:
+        """Whether this member rests although it has lost its leader, or somebody has forgotten something since."""
+        return self.rests and (self.leader_id == NO_NODE or self.forgetful or self.waits_for_forgetful())
+
+    def has_heard(self, message: AnyMessage) -> bool:
         """Whether a message to a resting leader only answers a heartbeat from before the rest, and changes nothing."""
         return self.leader is not None and isinstance(message, HeartbeatReply) and self.leader.is_late(message)
 
     def wake(self, now_ms: int, ticks: int, silent_ticks: int = 0) -> None:
-        """Rest no more, after so many ticks. A follower tells its leader and holds on to it, unless nothing has come
-        from there for `silent_ticks`."""
+        """Rest no more, after so many ticks that this member has not counted. A follower tells its leader and holds on
+        to it, unless nothing has come from there for `silent_ticks`."""
         if not self.rests:
             return
         self.rests = False

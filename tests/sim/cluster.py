@@ -363,6 +363,9 @@ class Cluster:
             )
             # Also who has nothing of a shard must know where to send its clients' commands.
             known = all(len({side.shard.raft.leader_id for side in each}) == 1 for each in sides)
+            # Nobody may have asked the config group anything, and it rests.
+            config_leaders = {machine.node.config.raft.leader_id for machine in there}
+            known = known and config_leaders == {machine.id for machine in there if machine.node.config.raft.leader}
             leaving = any(machine.node.config.table.leaving() for machine in there)
             # Who has left the group is of no account: it may have forgotten something when it let go.
             forgetful = any(

@@ -64,7 +64,7 @@ class RestChaos:
         """The leader of a shard that has just begun to rest is cut off until another one leads and has written; what
         wakes it may be a read, also because it has slept."""
         events = self._cluster.events
-        if len(self._cluster.groups) < 3 or len(self._numbers()) < 3 or events.now_ns < self._watches_until_ns:
+        if len(self._numbers()) < 3 or events.now_ns < self._watches_until_ns:
             return False
         self._watches_until_ns = events.now_ns + LONGEST_NS
         seen = {(group, each.number) for group, each in self._resting()}
@@ -81,7 +81,7 @@ class RestChaos:
 
     def _resting(self) -> list[tuple[GroupId, Machine]]:
         """The shards that rest, with their leaders."""
-        groups = self._cluster.groups[2:]
+        groups = self._cluster.groups[1:]
         leaders = [(group, self._cluster.leader(group)) for group in groups]
         return [
             (group, each) for group, each in leaders if each is not None and each.running and each.side(group).rests

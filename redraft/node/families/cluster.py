@@ -263,7 +263,7 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"applied-index", found.applied_index),
             (b"last-index", found.last_index),
             (b"flushed-index", node.shard.flushed),
-            (b"serves", int(node.serves)),
+            (b"serves", int(node.is_in_charge())),
             (b"version", __version__.encode()),
             (b"feature-level", node.config.table.level),
             (b"clock-offset-ms", node.clocks.offset_ms),
