@@ -2,7 +2,8 @@
 
 The two libraries add to the same counters and read them, so that one history has what both saw. They follow MOVED, and
 are told to send nothing else again: so every other error shows, and no write is done twice by the client's own doing.
-redis-benchmark tells no history. It ends at most errors, and is started again and again.
+redis-benchmark tells no history. It ends at most errors, and is started again and again. It learns the masters once,
+when it begins, and so has two limits, which 7.0.15 shows with a cluster of Redis, too: `HANGS` and `NEW_LEADER`.
 """
 
 from __future__ import annotations
@@ -15,6 +16,8 @@ import subprocess
 import threading
 import time
 from collections import Counter
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,6 +27,7 @@ from redis.backoff import NoBackoff
 from redis.cluster import RedisCluster
 from redis.retry import Retry
 
+from redraft.cli.client import NodeClient, maps, pairs
 from support import packages
 
 NAMES = ("RedisCluster", "ioredis", "redis-benchmark")
@@ -38,12 +42,18 @@ TIMEOUT_SECONDS = 20.0
 BENCHMARK = ("-t", "set,get", "-n", "300", "-r", "20000", "-c", "8", "-q")
 BENCHMARK_PAUSE_SECONDS = 0.5
 BENCHMARK_SECONDS = 10.0
-HANGS = "it did not end"
-"""redis-benchmark waits for ever for the reply to a command that it could not write to a dead node."""
+HANGS = "it did not end, and its masters were"
+"""redis-benchmark connects to all its masters before each test, and waits for ever if one is gone by then."""
+MASTER = re.compile(r"^Master \d+: \w+ (\S+)$", re.MULTILINE)
+"""How it tells the address of each master when it begins."""
 FOLLOWS_MOVED = re.compile(r" MOVED |slots configuration changed")
 """What redis-benchmark prints when it is redirected."""
-NEW_LEADER = "could not find node with ID"
-"""redis-benchmark ends with this when it is redirected to a node that led nothing when it began."""
+UNKNOWN_MASTER = re.compile(r"could not find node with ID (\w+)")
+"""It ends with this when CLUSTER SLOTS names a master that CLUSTER NODES did not name when it began."""
+NEW_LEADER = "it ended, since a node leads slots that led none when it began"
+"""Stands for `UNKNOWN_MASTER` where REDRAFT SHARDS bears out that both answers were true."""
+HEARING_SECONDS = 2.0
+"""How much later than another node the first one may hear of a new leader."""
 
 
 class Failure(NamedTuple):
@@ -137,16 +147,46 @@ class Libraries:
     def _benchmark(self) -> None:
         command = ["redis-benchmark", "--cluster", "-p", str(self._port), *BENCHMARK]
         while not self._stopping.wait(BENCHMARK_PAUSE_SECONDS):
-            call_ns = time.monotonic_ns()
+            call_ns, led_before = time.monotonic_ns(), self._leaders()
+            status: int | None
             try:
-                done = subprocess.run(command, capture_output=True, text=True, timeout=BENCHMARK_SECONDS, check=False)
-                lines = {line for line in done.stderr.splitlines() if line and not FOLLOWS_MOVED.search(line)}
-                if done.returncode and not lines:
-                    lines = {f"it ended with status {done.returncode}"}
-            except subprocess.TimeoutExpired:
-                lines = {HANGS}
+                done = subprocess.run(command, capture_output=True, timeout=BENCHMARK_SECONDS, check=False)
+                status, out, err = done.returncode, done.stdout, done.stderr
+            except subprocess.TimeoutExpired as expired:
+                status, out, err = None, expired.stdout or b"", expired.stderr or b""
+            return_ns = time.monotonic_ns()
+            lines = complaints(status, out.decode(), err.decode(), partial(self._has_come_to_lead, led_before))
             with self._lock:
                 self.answered["redis-benchmark"] += not lines
-                self.failures += [
-                    Failure("redis-benchmark", line, call_ns, time.monotonic_ns()) for line in sorted(lines)
-                ]
+                self.failures += [Failure("redis-benchmark", line, call_ns, return_ns) for line in lines]
+
+    def _leaders(self) -> set[str]:
+        """The addresses of the nodes that lead shards with slots, without a look at what CLUSTER says."""
+        with NodeClient(f"127.0.0.1:{self._port}") as node:
+            leaders = {each["leader-id"] for each in maps(node("REDRAFT", "SHARDS")) if each["slots"]}
+            return {each["address"] for each in maps(pairs(node("REDRAFT", "TABLE"))["nodes"]) if each["id"] in leaders}
+
+    def _has_come_to_lead(self, led_before: set[str], name: str) -> bool:
+        """Whether the node of a name leads slots now, and did not before."""
+        deadline = time.monotonic() + HEARING_SECONDS
+        while time.monotonic() < deadline:
+            with NodeClient(f"127.0.0.1:{self._port}") as node:
+                told = node("CLUSTER", "NODES").decode()
+            if any(f"{name} {address}@" in told for address in self._leaders() - led_before):
+                return True
+            time.sleep(AFTER_ERROR_SECONDS)
+        return False
+
+
+def complaints(status: int | None, out: str, err: str, has_come_to_lead: Callable[[str], bool]) -> list[str]:
+    """What went wrong in a run of redis-benchmark, by its exit status (None if it did not end) and what it printed."""
+    lines = {
+        NEW_LEADER if (unknown := UNKNOWN_MASTER.search(line)) and has_come_to_lead(unknown[1]) else line
+        for line in {*err.splitlines()}
+        if line and not FOLLOWS_MOVED.search(line)
+    }
+    if status is None:
+        lines.add(" ".join([HANGS, *MASTER.findall(out)]))
+    elif status < 0 or (status and not lines):
+        lines.add(f"it ended with status {status}")
+    return sorted(lines)

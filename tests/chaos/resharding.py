@@ -13,6 +13,7 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 from linearizability import models
 from linearizability.checker import check
@@ -34,8 +35,16 @@ KEYS_AT_ONCE = 1000
 REST_SECONDS = 1.0
 GONE_SECONDS = 4.0
 """How long a node stays dead; clients have as long to find out that one is gone."""
-LOST = re.compile(rf"UNKNOWN |[Cc]onnection|ECONNRESET|ECONNREFUSED|EPIPE|Could not fetch node CONFIG|{HANGS}")
+LOST = re.compile(r"UNKNOWN |[Cc]onnection|ECONNRESET|ECONNREFUSED|EPIPE|Could not fetch node CONFIG")
 """How clients tell of what was under way to a node that is gone."""
+
+
+class Loss(NamedTuple):
+    """From when to when a node was going, in nanoseconds of the monotonic clock."""
+
+    address: str
+    began_ns: int
+    end_ns: int
 
 
 class Resharding:
@@ -46,8 +55,7 @@ class Resharding:
         self._members = Members(self._nodes, random.Random(seed))
         self._seed, self._tell = seed, tell
         self._began = time.monotonic()
-        self._losses: list[tuple[int, int]] = []
-        """From when to when a node was going, in nanoseconds of the monotonic clock."""
+        self._losses: list[Loss] = []
         self._found: list[str] = []
 
     def run(self) -> list[str]:
@@ -98,11 +106,9 @@ class Resharding:
         self._say("merge", 4, 5)
         self._note(f"node {self._members.join()} has joined")
         self._say("rebalance")
-        with self._losing_a_node():
-            self._say("move", "12000-16383", 2, "--no-wait", rest_seconds=0)
-            dying = next(
-                each["leader-id"] for each in reversed(nodes.shards.told(1)[:SHARDS]) if each["leader-id"] != 1
-            )
+        dying = next(each["leader-id"] for each in reversed(nodes.shards.told(1)[:SHARDS]) if each["leader-id"] != 1)
+        self._say("move", "12000-16383", 2, "--no-wait", rest_seconds=0)
+        with self._losing(dying):
             nodes.kill(dying)
             self._note(f"node {dying} is killed")
             self._say("move", "12000-16383", 2)
@@ -110,7 +116,7 @@ class Resharding:
         nodes.wait_until_it_follows(dying)
         self._note(f"node {dying} is back")
         leaving = next(node for node in nodes.ids[1:] if node != dying)
-        with self._losing_a_node():
+        with self._losing(leaving):
             nodes.may_end(leaving)
             self._say("leave", node=leaving)
             if nodes.wait_until_it_ends(leaving, SETTLE_SECONDS) is None:
@@ -119,11 +125,11 @@ class Resharding:
         self._say("rebalance", "--by", "bytes")
 
     @contextmanager
-    def _losing_a_node(self) -> Iterator[None]:
-        began_ns = time.monotonic_ns()
+    def _losing(self, node: int) -> Iterator[None]:
+        address, began_ns = self._address(node), time.monotonic_ns()
         yield
         time.sleep(GONE_SECONDS)
-        self._losses.append((began_ns, time.monotonic_ns()))
+        self._losses.append(Loss(address, began_ns, time.monotonic_ns()))
 
     def _address(self, node: int) -> str:
         return "{}:{}".format(*self._nodes.places[node])
@@ -146,12 +152,14 @@ def _names() -> Iterator[list[str]]:
         yield [f"still:{number}" for number in range(first, first + KEYS_AT_ONCE)]
 
 
-def unexpected(failures: Sequence[Failure], losses: Sequence[tuple[int, int]]) -> list[str]:
+def unexpected(failures: Sequence[Failure], losses: Sequence[Loss]) -> list[str]:
     """The errors that neither the loss of a node explains, nor the limits of redis-benchmark."""
 
     def is_explained(failure: Failure) -> bool:
-        is_near = any(failure.call_ns <= end_ns and began_ns <= failure.return_ns for began_ns, end_ns in losses)
-        return NEW_LEADER in failure.text or (is_near and LOST.search(failure.text) is not None)
+        near = [each for each in losses if failure.call_ns <= each.end_ns and each.began_ns <= failure.return_ns]
+        if failure.text.startswith(HANGS):
+            return any(each.address in failure.text.split() for each in near)
+        return failure.text == NEW_LEADER or (bool(near) and LOST.search(failure.text) is not None)
 
     return sorted({f"{each.client} saw: {each.text}" for each in failures if not is_explained(each)})
 

@@ -13,12 +13,12 @@ from typing import cast
 
 import pytest
 from chaos.faults import DESCRIPTIONS, Event
-from chaos.libraries import Failure
+from chaos.libraries import HANGS, Failure, complaints
 from chaos.load import Load
 from chaos.network import NamespaceNetwork, Network, make_network
 from chaos.nodes import Nodes
 from chaos.plot import COLOURS, group_of
-from chaos.resharding import unexpected
+from chaos.resharding import Loss, unexpected
 from chaos.run import run
 from chaos.verdict import outages
 
@@ -140,4 +140,26 @@ def test_an_outage_is_that_of_the_fault_in_which_it_begins() -> None:
 def test_while_shards_are_rearranged_only_the_loss_of_a_node_excuses_an_error_and_not_every_one() -> None:
     seen = [("Connection is closed.", 15), ("UNKNOWN at the loss", 15), ("UNKNOWN later", 25), ("CLUSTERDOWN no", 15)]
     failures = [Failure("ioredis", text, moment_ns, moment_ns + 1) for text, moment_ns in seen]
-    assert unexpected(failures, [(10, 20)]) == ["ioredis saw: CLUSTERDOWN no", "ioredis saw: UNKNOWN later"]
+    assert unexpected(failures, [Loss("a:1", 10, 20)]) == ["ioredis saw: CLUSTERDOWN no", "ioredis saw: UNKNOWN later"]
+
+
+NOT_FOUND = "Failed to update cluster slots configuration: could not find node with ID {} in current configuration."
+
+
+@pytest.mark.parametrize(
+    ("status", "err", "lost", "found"),
+    [
+        (None, "", "b:2", []),
+        (None, "", "c:3", [f"{HANGS} a:1 b:2"]),
+        (None, "Error from server a:1: CLUSTERDOWN no", "b:2", ["Error from server a:1: CLUSTERDOWN no"]),
+        (1, NOT_FOUND.format("new"), "c:3", []),
+        (1, NOT_FOUND.format("old"), "c:3", [NOT_FOUND.format("old")]),
+        (-6, "Error: Connection reset by peer", "b:2", ["it ended with status -6"]),
+    ],
+)
+def test_redis_benchmark_may_hang_only_for_a_master_that_is_gone_and_end_only_for_one_that_is_new(
+    status: int | None, err: str, lost: str, found: list[str]
+) -> None:
+    lines = complaints(status, "Master 0: aa a:1\nMaster 1: bb b:2\n", err, lambda name: name == "new")
+    failures = [Failure("it", line, 15, 16) for line in lines]
+    assert unexpected(failures, [Loss(lost, 10, 20)]) == [f"it saw: {line}" for line in found]
