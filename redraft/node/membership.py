@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from redraft.addresses import is_anywhere
-from redraft.cluster.changes import Admit, Change, Place, Retire
+from redraft.cluster.changes import Admit, Change, Place, Retire, Rise
 from redraft.cluster.words import change_in_words
 from redraft.commands.command import Reply
 from redraft.errors import CommandError
@@ -176,6 +176,12 @@ class Membership:
         """Change which slots are to move; it is done when the table says so."""
         return self._change(session, change, lambda: True, reply or (lambda: OK), change_in_words(change))
 
+    def catch_up(self, session: Session, reply: Callable[[], Reply]) -> Reply:
+        """Answer once this node's table has all changes that were made before now. The node proposes the feature level
+        that is in use, which changes nothing, and waits until it has applied that."""
+        change = Rise(self._node.config.table.level)
+        return self._change(session, change, lambda: True, reply, "this node catches up with the config table")
+
     def rebalance(self, session: Session) -> Reply:
         """Move replicas until all nodes hold equally many. After a timeout, the same command continues the work."""
         placing = self._node.placing
@@ -261,7 +267,7 @@ class Membership:
 
         def on_decided(error: CommandError | None) -> None:
             if error is None:
-                log.info("%s", change_in_words(change))
+                log.log(logging.DEBUG if isinstance(change, Rise) else logging.INFO, "%s", change_in_words(change))
                 made.append(True)
             elif any(each.session is session for each in self._pending_changes):
                 self._forget(session)

@@ -141,6 +141,19 @@ def test_a_split_is_a_new_one_if_something_else_was_the_last_to_happen_to_the_sh
     assert ask(fleet, "REDRAFT SPLIT 2") == [last_move + 1]
 
 
+@pytest.mark.parametrize("line", ["REDRAFT SPLIT 2", "REDRAFT SPLIT 2 AT 6144"])
+def test_a_node_with_an_old_table_does_not_say_that_a_shard_is_divided_already(fleet: Fleet, line: str) -> None:
+    assert ask(fleet, line) == [1]
+    finish_moves(fleet)
+    client = fleet[3].connect()
+    with deaf(fleet[3].node.config.raft):
+        assert ask(fleet, "REDRAFT MERGE 2 5", node=1) == [2]
+        finish_moves(fleet)
+        assert say(fleet, client, line, "PING") == []
+    fleet.pass_time(20 * RAFT_TICK_MS)
+    assert client.replies() == [[3], b"PONG"]
+
+
 def test_a_split_that_was_cancelled_is_made_when_it_is_said_again(fleet: Fleet) -> None:
     assert [ask(fleet, line) for line in ("REDRAFT SPLIT 2", "REDRAFT CANCEL 1")] == [[1], b"OK"]
     finish_moves(fleet)
@@ -183,6 +196,14 @@ def test_the_bytes_of_a_slot_are_those_of_all_its_keys_and_are_told_by_its_owner
     slot, large, other, small = ask(fleet, "REDRAFT SLOT-BYTES 0 16383")
     assert (slot, other) == (SLOT, key_slot(b"a"))
     assert 0 < small < 500 < 50_000 < large < 52_000
+
+
+@pytest.mark.parametrize("name", ["SLOT-KEYS", "SLOT-BYTES"])
+def test_figures_by_slot_are_of_the_slots_that_are_asked_for(fleet: Fleet, name: str) -> None:
+    ask(fleet, "SET k v")
+    assert ask(fleet, f"REDRAFT {name} {SLOT} {SLOT}")[::2] == [SLOT]
+    assert ask(fleet, f"REDRAFT {name} 0 {SLOT - 1}") == ask(fleet, f"REDRAFT {name} {SLOT + 1} 16383") == []
+    assert str(ask(fleet, f"REDRAFT {name} 0 16384")).startswith("ERR slots are whole numbers")
 
 
 def test_a_merge_is_refused_while_slots_are_coming_to_the_shard_that_it_would_empty(fleet: Fleet) -> None:

@@ -19,6 +19,7 @@ from redraft.cluster.slot_moves import (
     SplitShard,
     into_parts,
 )
+from redraft.cluster.table import Table
 from redraft.cluster.words import slots_in_words
 from redraft.commands import parse
 from redraft.commands.table import command
@@ -28,6 +29,7 @@ from redraft.keyspace.sizes import KEY_BYTES, value_bytes
 from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.levels import MOVES
 from redraft.node.move_carrier import Progress
+from redraft.node.session import NO_REPLY
 from redraft.node.session_context import SessionContext
 from redraft.node.slices import Steps
 from redraft.resp.reply import Map
@@ -211,13 +213,39 @@ def _read_division(words: list[bytes]) -> _Division:
     " is newer than that one",
 )  # fmt: skip
 def split(context: SessionContext, argv: list[bytes]) -> Any:
-    """Tells the numbers of the split's moves, also to whoever repeats a split that is under way."""
+    """Tells the numbers of the split's moves, also to whoever repeats a split that is under way.
+
+    This node's table may be old. The config group refuses a split that was planned by an old one; any other answer
+    waits until the node has caught up."""
     group = GroupId(parse.integer_in(argv[2], 1, (1 << 31) - 1, _NOT_A_NUMBER))
-    table, asked = context.node.config.table, _read_division(argv[3:])
+    node, session, asked = context.node, context.session, _read_division(argv[3:])
+
+    def plan() -> SplitShard | list[int] | CommandError:
+        try:
+            return _plan_split(node.config.tables, group, asked)
+        except CommandError as refusal:
+            return refusal
+
+    def once_caught_up() -> Any:
+        if not isinstance(answer := plan(), SplitShard):
+            return answer
+        session.backlog.appendleft(argv)  # there is something to do after all
+        return NO_REPLY
+
+    if not isinstance(change := plan(), SplitShard):
+        return node.membership.catch_up(session, once_caught_up)
+    first = change.last_move + 1
+    numbers = list(range(first, first + len(change.parts)))  # one for each part, or the table refuses
+    return node.membership.change_moves(session, change, lambda: numbers)
+
+
+def _plan_split(tables: Sequence[Table], group: GroupId, asked: _Division) -> SplitShard | list[int]:
+    """The change that divides a shard; where none is needed, the moves to tell of. Raises CommandError."""
+    table = tables[-1]
     if group not in table.shards:
         raise CommandError(f"ERR there is no shard {group}")
     last_move = table.last_move if asked.after is None else asked.after
-    last = maybe_last_split(context.node.config.tables, group)
+    last = maybe_last_split(tables, group)
     if last is not None and asked.parts(last.slots()) == last.parts:
         is_under_way = any(number in table.moves for number in last.moves)
         if last.moves[0] > last_move or (is_under_way and not asked.is_again):
@@ -243,9 +271,7 @@ def split(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(
             _NOT_SO_MANY if asked.at is None else f"ERR slot {asked.at} does not divide the slots of shard {group}"
         )
-    change = SplitShard(group, tuple(map(ranges_of, parts[1:])), last_move)
-    numbers = list(range(last_move + 1, last_move + len(parts)))  # one for each part, or the table refuses
-    return context.node.membership.change_moves(context.session, change, lambda: numbers)
+    return SplitShard(group, tuple(map(ranges_of, parts[1:])), last_move)
 
 
 def _leaving_together(moves: Moves, group: GroupId, slots: list[int]) -> list[int]:
