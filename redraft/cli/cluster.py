@@ -38,6 +38,7 @@ from redraft.cli.slot_moves import (
     MEASURES,
     all_done,
     cancel,
+    cancel_in_words,
     ended_in_words,
     for_people,
     move,
@@ -73,7 +74,7 @@ COMMANDS = {
     "split": "give slots of a shard to others, which are made for that, while clients go on using them",
     "merge": "have all slots of a shard belong to another, while clients go on using them",
     "moves": "the moves of slots that are under way, and the last ones that are over",
-    "cancel": "end a move of slots without moving anything, unless it is all but done",
+    "cancel": "end moves of slots without moving anything, unless they are all but done",
     "rebalance": "have all nodes hold as many replicas, and all shards have as many keys; what is moved is told first",
     "balance-leaders": "have each shard led by the node that should lead it, at once",
     "transfer-leader": "hand leadership over to a node",
@@ -91,7 +92,7 @@ EXAMPLES = {
     "move": "move 0-4095 2",
     "split": "split 1 --into 4",
     "merge": "merge 1 2",
-    "cancel": "cancel 7",
+    "cancel": "cancel 7 8",
     "rebalance": "rebalance --dry-run",
     "transfer-leader": "transfer-leader 2",
 }
@@ -135,7 +136,8 @@ def run(name: str, words: list[str]) -> int:
         parser.add_argument("shard", type=int, help="the id of the shard that stays")
         parser.add_argument("other", type=int, help="the id of the one that gives it all its slots")
     elif name == "cancel":
-        parser.add_argument("move", type=int, help="its id, as redraft moves tells it")
+        parser.add_argument("moves", type=int, nargs="*", metavar="move", help="their ids, as redraft moves tells them")
+        parser.add_argument("--all", action="store_true", help="all moves that are under way or wait for their turn")
     elif name == "rebalance":
         parser.add_argument("--dry-run", action="store_true", help="only tell what would be moved")
         parser.add_argument("--only", choices=("replicas", "slots"), help="leave the other as it is")
@@ -148,6 +150,8 @@ def run(name: str, words: list[str]) -> int:
     add_node_options(parser)
     parser.add_argument("--json", action="store_true", help="the answer as JSON")
     options = parser.parse_args(words)
+    if name == "cancel" and options.all == bool(options.moves):
+        parser.error("name the moves, or say --all")
     tls = tls_of(parser, options)
     if name == "health":
         return _health(options, tls)
@@ -183,7 +187,7 @@ def run(name: str, words: list[str]) -> int:
     elif name in ("move", "split", "merge"):
         print("\n".join(map(ended_in_words, answer)) or f"shard {options.shard} {_already(name, options)}")
     elif name == "cancel":
-        print(f"move {options.move} was cancelled: the slots {answer['slots']} are where they were")
+        print("\n".join(map(cancel_in_words, answer)) or "no slots are on their way")
     elif name == "rebalance":
         if options.dry_run:
             for line in (*map(in_words, answer.get("replicas", [])), *map(step_in_words, answer.get("slots", []))):
@@ -251,7 +255,7 @@ def _change(name: str, node: AnyNode, again: Reacher, options: argparse.Namespac
     if name == "moves":
         return moves(node)
     if name == "cancel":
-        return cancel(node, options.move)
+        return cancel(node, None if options.all else options.moves)
     if name == "rebalance":
         answer = {}
         if options.only != "slots":

@@ -27,7 +27,8 @@ usage: redraft COMMAND [ARGUMENT ...]
   redraft leave                                       take the node that is asked out of it
   redraft replace OLD NEW                             have one node take the place of another
   redraft shards | balance-leaders                    who leads each shard; have the leaders spread at once
-  redraft move SLOTS SHARD | moves | cancel MOVE      move slots to a shard while clients use them
+  redraft move SLOTS SHARD | moves                    move slots to a shard while clients use them
+  redraft cancel MOVE... | cancel --all               end moves, and leave their slots where they are
   redraft split SHARD [--into PARTS] | merge SHARD OTHER
                                                       have more shards, or fewer, while clients use them
   redraft rebalance [--dry-run]                       have all nodes hold as many replicas, all shards as many keys

@@ -9,6 +9,7 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Collection
+from contextlib import suppress
 from typing import Any
 
 from redraft.cli.client import NO_ANSWER, Asked, RefusedError, maps, pairs
@@ -19,7 +20,7 @@ from redraft.cluster.slot_moves import HAVE_BEGUN, IS_DIVIDED
 from redraft.cluster.words import slots_in_words
 from redraft.errors import UserError
 from redraft.ids import GroupId
-from redraft.slots import SlotRanges, in_ranges, ranges_of
+from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_of
 
 LOOK_SECONDS = 0.2
 OVER = ("done", "cancelled")
@@ -64,28 +65,53 @@ def split(node: Asked, shard: int, *how: str) -> list[dict[str, Any]]:
     return all_done(wait(node, numbers))
 
 
-def cancel(node: Asked, number: int) -> dict[str, Any]:
-    """End a move without moving anything; what became of it. Raises UserError if it was too late."""
-    refusal = None
-    try:
-        node("REDRAFT", "CANCEL", str(number))
-    except RefusedError as error:
-        if "is over" not in str(error):
-            raise
-        refusal = error
-    for each in wait(node, [number]):
-        if each["state"] == "cancelled":
-            return each
-        raise UserError(f"redraft: it is too late: shard {each['to']} has the slots {each['slots']}", exit_code=4)
-    raise refusal or UserError(f"redraft: move {number} is over, and nobody knows how", exit_code=5)
+def cancel(node: Asked, numbers: Collection[int] | None) -> list[dict[str, Any]]:
+    """End moves without moving anything, and return them; None stands for all that are under way. Raises UserError if
+    it was too late for one: the others are cancelled all the same."""
+    numbers = sorted({*(pairs(node("REDRAFT", "TABLE"))["moves"] if numbers is None else numbers)})
+    known: dict[int, dict[str, Any]] = {}
+    with suppress(RefusedError):  # a shard may have no leader
+        known = {each["id"]: each for each in moves(node) if each["id"] in numbers}
+    for number in reversed(numbers):  # else the end of one would give the next one its turn
+        try:
+            node("REDRAFT", "CANCEL", str(number))
+        except RefusedError as error:
+            if "is over" not in str(error):
+                raise
+    known |= {each["id"]: each for each in wait(node, numbers)}
+    over = _as_ended(node, [known[number] for number in sorted(known)])
+    lines = [f"move {number} is over, and nobody knows how" for number in numbers if number not in known]
+    is_late = any(each["state"] == "done" for each in over)
+    if is_late or lines:
+        text = "\n".join(f"redraft: {line}" for line in (*map(cancel_in_words, over), *lines))
+        raise UserError(text, exit_code=4 if is_late else 5)
+    return over
+
+
+def _as_ended(node: Asked, over: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Moves that are over, each with its outcome. The cluster remembers only the last few, so the end of one among
+    dozens may not have been seen: then the owner of its slots tells. Raises UserError."""
+    shards = maps(pairs(node("REDRAFT", "TABLE"))["shards"])
+    owned = {each["id"]: bits_of(read_ranges(each["slots"])) for each in shards}
+
+    def outcome(each: dict[str, Any]) -> str:
+        return "cancelled" if bits_of(read_ranges([each["slots"].encode()])) & owned[each["from"]] else "done"
+
+    return [each if each["state"] in OVER else each | {"state": outcome(each)} for each in over]
+
+
+def cancel_in_words(each: dict[str, Any]) -> str:
+    """What became of a move that was to be cancelled."""
+    if each["state"] == "cancelled":
+        return f"move {each['id']} was cancelled: the slots {each['slots']} are where they were"
+    return f"it is too late for move {each['id']}: shard {each['to']} has the slots {each['slots']}"
 
 
 def all_done(over: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the finished moves `over` as they are. Raises UserError if one was cancelled."""
     for each in over:
         if each["state"] == "cancelled":
-            text = f"redraft: move {each['id']} was cancelled: the slots {each['slots']} are where they were"
-            raise UserError(text, exit_code=4)
+            raise UserError(f"redraft: {cancel_in_words(each)}", exit_code=4)
     return over
 
 
@@ -112,7 +138,7 @@ def wait(node: Asked, numbers: Collection[int]) -> list[dict[str, Any]]:
     except KeyboardInterrupt:
         line.clear()
         if going := {*numbers} - {number for number, each in known.items() if each["state"] in OVER}:
-            print(f"redraft: {_named(going)} on; redraft cancel MOVE ends one", file=sys.stderr)
+            print(f"redraft: {_named(going)} on; redraft cancel MOVE... or --all ends moves", file=sys.stderr)
         raise
     except UserError as error:
         if error.exit_code != NO_ANSWER:

@@ -123,15 +123,49 @@ def test_a_move_that_another_cancels_is_an_error() -> None:
 
 def test_a_cancel_says_whether_it_came_in_time_also_when_asked_again() -> None:
     cluster = Cluster(([3], [row(3, "is cancelled")]), ([], [row(3, "cancelled")]))
-    assert cancel(cast(NodeClient, cluster), 3)["state"] == "cancelled"
+    assert cancel(cast(NodeClient, cluster), [3]) == [row(3, "cancelled")]
     cluster.refusals["CANCEL"] = RefusedError("redraft: ERR move 3 is over")
-    assert cancel(cast(NodeClient, cluster), 3)["state"] == "cancelled"
+    assert cancel(cast(NodeClient, cluster), [3]) == [row(3, "cancelled")]
     cluster.states = [([], [row(3, "done")])]
-    with pytest.raises(UserError, match="it is too late: shard 2 has the slots 0-4095"):
-        cancel(cast(NodeClient, cluster), 3)
+    with pytest.raises(UserError, match=r"it is too late for move 3: shard 2 has the slots 0-4095$"):
+        cancel(cast(NodeClient, cluster), [3])
     cluster.states = [([], [])]
-    with pytest.raises(RefusedError, match="move 3 is over"):
-        cancel(cast(NodeClient, cluster), 3)
+    with pytest.raises(UserError, match="move 3 is over, and nobody knows how"):
+        cancel(cast(NodeClient, cluster), [3])
+
+
+@pytest.mark.parametrize("words", [["3", "5", "4", "3"], ["--all"]])
+def test_several_moves_are_cancelled_the_last_first_so_that_none_of_them_gets_its_turn(
+    words: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cluster = Cluster(([3, 4, 5], [row(2, "done"), row(3, "copies"), row(4, "waits"), row(5, "waits")]))
+    cluster.once_asked = [([], [row(2, "done"), *(row(number, "cancelled") for number in (3, 4, 5))])]
+    monkeypatch.setattr(command_line, "AnyNode", lambda _: nullcontext(cluster))
+    assert command_line.run("cancel", words) == 0
+    assert cluster.asked == ["CANCEL 5", "CANCEL 4", "CANCEL 3"]
+    told = [f"move {number} was cancelled: the slots 0-4095 are where they were" for number in (3, 4, 5)]
+    assert capsys.readouterr().out.splitlines() == told
+    assert command_line.run("cancel", ["--all"]) == 0
+    assert capsys.readouterr().out == "no slots are on their way\n"
+
+
+@pytest.mark.parametrize("words", [[], ["3", "--all"]])
+def test_a_cancel_is_of_some_moves_or_of_all(words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        command_line.run("cancel", words)
+    assert "name the moves, or say --all" in capsys.readouterr().err
+
+
+def test_the_owner_of_the_slots_tells_what_became_of_a_cancelled_move_that_the_cluster_has_forgotten() -> None:
+    """The cluster remembers only its last moves."""
+    cluster = Cluster(([3, 4], [row(3, "copies") | {"slots": "9000"}, row(4, "waits")]))
+    cluster.once_asked = [([], [])]
+    with pytest.raises(UserError) as raised:
+        cancel(cast(NodeClient, cluster), [3, 4])
+    assert str(raised.value).splitlines() == [
+        "redraft: it is too late for move 3: shard 2 has the slots 9000",
+        "redraft: move 4 was cancelled: the slots 0-4095 are where they were",
+    ]
 
 
 def test_a_split_that_is_made_already_is_no_error() -> None:
@@ -259,7 +293,7 @@ def test_ctrl_c_names_only_the_moves_that_are_not_over(
     cluster = Cluster(([4, 5, 6], [row(3, "done"), row(4, "copies"), row(5, "waits"), row(6, "waits")]))
     with pytest.raises(KeyboardInterrupt):
         slot_moves.wait(cast(NodeClient, cluster), [3, 4, 5, 6])
-    assert capsys.readouterr().err == "redraft: moves 4-6 go on; redraft cancel MOVE ends one\n"
+    assert capsys.readouterr().err == "redraft: moves 4-6 go on; redraft cancel MOVE... or --all ends moves\n"
 
 
 def test_who_asks_for_moves_where_there_were_none_is_told_so(
