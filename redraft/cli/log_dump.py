@@ -1,7 +1,8 @@
 """`redraft log dump DIR`: what is in the Raft log of a stopped node, entry by entry.
 
 An entry is a fragment of what Redis would call an append-only file (see `shard.entry`), and is shown as the commands
-that it holds. Nothing in the directory changes. Exit status: see `cli.offline`.
+that it holds. Of a REDRAFT BULK, which has hundreds of keys and values in one argument, people are shown the keys.
+Nothing in the directory changes. Exit status: see `cli.offline`.
 """
 
 from __future__ import annotations
@@ -17,9 +18,11 @@ from redraft.cluster.config_group import Proposal, decode_proposal
 from redraft.cluster.words import change_in_words
 from redraft.errors import DamagedDataError, UserError
 from redraft.ids import CONFIG_GROUP, GroupId, Index, Term
+from redraft.keyspace import bulk
 from redraft.raft.errors import RaftError
 from redraft.raft.membership import ChangeKind, ConfChange, decode_change
 from redraft.raft.messages import Entry, EntryKind
+from redraft.resp.quoting import quoted
 from redraft.shard import entry as entries
 from redraft.shard.entry import EntryHeader, LoggedCommand
 from redraft.storage.log_reader import LAST_NUMBER, GroupState, Hole, LogReader
@@ -180,7 +183,39 @@ def _print_human(shown: Shown) -> None:
     time = "" if shown.header is None else f"  {moment(shown.header.time_ms)}"
     print(f"{index}{term}  {shown.kind}{time}{_after(shown)}")
     for database, argv in shown.commands:
-        print(f"    [{database}] {words(argv)}")
+        print(f"    [{database}] {_command_in_words(argv)}")
+
+
+def _command_in_words(argv: list[bytes]) -> str:
+    if _is_bulk(argv) and not any(argv[7:]):
+        return f"{words(argv[:6])} without its keys"
+    if (brought := _maybe_bulk(argv)) is None:
+        return words(argv)
+    keys, number = brought.all_keys(), brought.database.removesuffix(bulk.MORE_OF_IT)
+    more = "" if number == brought.database else "more of "
+    where = "the receipts of REDRAFT ONCE" if number == bulk.RECEIPTS else f"database {number.decode('latin-1')}"
+    head = f"{words(argv[:6])} with {more}{len(keys)} {'key' if len(keys) == 1 else 'keys'} of {where}"
+    return "\n        ".join([head, *map(quoted, keys)])
+
+
+def _is_bulk(argv: list[bytes]) -> bool:
+    return argv[:2] == [b"REDRAFT", b"BULK"]
+
+
+def _maybe_bulk(argv: list[bytes]) -> bulk.Bulk | None:
+    """The keys that a command brings, if it is a REDRAFT BULK and they can be read."""
+    try:
+        return bulk.decode(argv[7]) if _is_bulk(argv) and argv[7:] else None
+    except (msgspec.MsgspecError, UnicodeDecodeError):
+        return None
+
+
+def _json_command(command: LoggedCommand) -> dict[str, Any]:
+    database, argv = command
+    fields: dict[str, Any] = {"database": database, "argv": [json_bytes(word) for word in argv]}
+    if (brought := _maybe_bulk(argv)) is not None:
+        fields["bulk"] = {"database": json_bytes(brought.database), "keys": [*map(json_bytes, brought.all_keys())]}
+    return fields
 
 
 def _after(shown: Shown) -> str:
@@ -204,9 +239,7 @@ def _print_json(state: GroupState, shown: Shown) -> None:
         fields["term"] = shown.term
     if shown.header is not None:
         fields["time_ms"], fields["seed"] = shown.header[:2]
-        fields["commands"] = [
-            {"database": database, "argv": [json_bytes(word) for word in argv]} for database, argv in shown.commands
-        ]
+        fields["commands"] = [*map(_json_command, shown.commands)]
     if shown.change is not None:
         fields["changes"] = [
             {"kind": each.kind.name.lower().replace("_", "-"), "node": each.node} for each in shown.change.changes

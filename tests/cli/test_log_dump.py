@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from redraft.ids import GroupId, Index, NodeId, Term
+from redraft.keyspace import bulk
 from redraft.raft.membership import LEAVE_JOINT, ChangeKind, ConfChange, MemberChange, encode_change
 from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
 from redraft.shard import entry
@@ -152,6 +153,36 @@ def test_mistakes_are_told_in_a_sentence(node: Path, redraft: Callable[..., Any]
     assert redraft("log", "dump", tmp_path).status == 1
     assert redraft("log", "dump", node, "--kind", "none").status == 2
     assert redraft("log").status == 2
+
+
+def test_a_bulk_is_shown_as_its_keys(node: Path, redraft: Callable[..., Any]) -> None:
+    head = [b"REDRAFT", b"BULK", b"7", b"1", b"2", b"0", b"\x94origin"]
+    bulks = [
+        bulk.encode(bulk.Bulk(b"3", [b"a b", b"\xff"], [b"x" * 1000] * 2, [b"list"], [b"record"])),
+        bulk.encode(bulk.Bulk(b"3+", [], [], [b"large"], [b"record"])),
+        bulk.encode(bulk.Bulk(b"-", [b"name"], [b"reply"], [], [])),
+        b"",
+        b"\xc1",
+    ]
+    store = LogStore(node / "log")
+    data = commands(*([*head, each] for each in bulks))
+    store.write([GroupUpdate(TWO, None, [Entry(Index(2), Term(1), EntryKind.NORMAL, data)])])
+    store.close()
+    begin = '    [0] "REDRAFT" "BULK" "7" "1" "2" "0"'
+    assert redraft("log", "dump", node, "--group", 2).lines[5:] == [
+        f"{begin} with 3 keys of database 3",
+        '        "a b"',
+        r'        "\xff"',
+        '        "list"',
+        f"{begin} with more of 1 key of database 3",
+        '        "large"',
+        f"{begin} with 1 key of the receipts of REDRAFT ONCE",
+        '        "name"',
+        f"{begin} without its keys",
+        rf'{begin} "\x94origin" "\xc1"',
+    ]
+    first = redraft("log", "dump", node, "--group", 2, "--json").records[-1]["commands"][0]
+    assert first["bulk"] == {"database": "3", "keys": ["a b", {"base64": "/w=="}, "list"]}
 
 
 def test_a_log_that_cannot_be_opened_is_told_in_a_sentence(node: Path, redraft: Callable[..., Any]) -> None:
