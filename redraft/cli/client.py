@@ -42,6 +42,18 @@ class RefusedError(UserError):
     """The node has answered with an error."""
 
 
+class MismatchError(UserError):
+    """Something is there, but no talk with it is possible: a certificate is refused, or it speaks another protocol. To
+    wait does not help."""
+
+
+def _no_answer(text: str, cause: Exception) -> UserError:
+    """The error for a connection that has failed."""
+    is_broken_off = isinstance(cause, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError)
+    is_mismatch = isinstance(cause, ssl.SSLError | BadReplyError) and not is_broken_off
+    return (MismatchError if is_mismatch else UserError)(text, exit_code=NO_ANSWER)
+
+
 class Encryption(Protocol):
     """How to speak TLS."""
 
@@ -111,8 +123,7 @@ class NodeClient:
         except UnicodeError as error:
             raise UserError(f"redraft: '{host}' is no name of a host", exit_code=2) from error
         except OSError as error:
-            text = f"redraft: no node answers at {address}: {error.strerror or error}"
-            raise UserError(text, exit_code=NO_ANSWER) from error
+            raise _no_answer(f"redraft: no node answers at {address}: {error.strerror or error}", error) from error
         self.password = password
         """The password, which is the same at all nodes of the cluster."""
         if password:
@@ -157,7 +168,7 @@ class NodeClient:
         return reply
 
     def _silent(self, error: Exception) -> UserError:
-        return UserError(f"redraft: {self.address} does not answer: {error}", exit_code=NO_ANSWER)
+        return _no_answer(f"redraft: {self.address} does not answer: {error}", error)
 
     def wait(self, seconds: float) -> None:
         """Wait so long for each reply from now on."""
@@ -235,7 +246,7 @@ def reach(addresses: str, password: str, tls: Encryption | None, told: set[str] 
         except RefusedError:
             raise
         except UserError as error:
-            if error.exit_code != NO_ANSWER:
+            if error.exit_code != NO_ANSWER or len(each) == 1:
                 raise
             dead.append(str(error))
             continue

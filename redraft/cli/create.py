@@ -14,6 +14,7 @@ from redraft.addresses import is_loopback, split_address
 from redraft.cli.client import (
     LOOK_SECONDS,
     NO_ANSWER,
+    MismatchError,
     NodeClient,
     RefusedError,
     Tls,
@@ -111,7 +112,7 @@ def _wait_for_node(address: str, password: str, tls: Tls | None) -> NodeClient:
         try:
             return reach(address, password, tls)
         except UserError as error:
-            if error.exit_code != NO_ANSWER or time.monotonic() > deadline:
+            if error.exit_code != NO_ANSWER or isinstance(error, MismatchError) or time.monotonic() > deadline:
                 raise
             line.say(f"{error}; it may be starting, and is given {STARTING_SECONDS:.0f} s")
         time.sleep(0.2)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import socket
+import ssl
 from unittest.mock import Mock
 
 import pytest
 
 from redraft.cli import create
-from redraft.cli.client import NO_ANSWER
+from redraft.cli.client import NO_ANSWER, Tls
 from redraft.errors import UserError
 
 
@@ -43,3 +45,31 @@ def test_a_node_that_is_still_starting_is_waited_for_but_not_for_ever(monkeypatc
     monkeypatch.setattr(create, "reach", Mock(side_effect=refused))
     with pytest.raises(UserError, match="no node answers at a:1"):
         create.create(["a:1"], 1, 3, "", None)
+
+
+@pytest.mark.parametrize(
+    ("step", "outcome", "is_waited_for"),
+    [
+        ("connect", ConnectionRefusedError(), True),
+        ("connect", socket.gaierror(), True),
+        ("handshake", ssl.SSLEOFError(), True),
+        ("receive", b"", True),
+        ("handshake", ssl.SSLCertVerificationError("certificate verify failed"), False),
+        ("receive", ssl.SSLError("tlsv1 alert unknown ca"), False),
+        ("receive", b"HTTP/1.1 400 Bad Request\r\n", False),
+    ],
+)
+def test_only_a_node_that_is_not_there_yet_is_waited_for(
+    step: str, outcome: OSError | bytes, is_waited_for: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A proxy in front of a node that starts takes the connection, and closes it."""
+    waited: list[float] = []
+    monkeypatch.setattr(create, "time", Mock(sleep=waited.append, monotonic=lambda: sum(waited)))
+    connect, context = Mock(), Mock()
+    steps = {"connect": connect, "handshake": context.wrap_socket, "receive": context.wrap_socket.return_value.recv}
+    steps[step].side_effect = outcome if isinstance(outcome, OSError) else lambda _: outcome
+    monkeypatch.setattr(socket, "create_connection", connect)
+    monkeypatch.setattr(Tls, "context", lambda _: context)
+    with pytest.raises(UserError) as raised:
+        create.create(["a:1"], 1, 3, "", Tls())
+    assert (raised.value.exit_code, bool(waited)) == (NO_ANSWER, is_waited_for)
