@@ -459,6 +459,11 @@ class Database:
         """The part of `memory_bytes` that the indexes of keys take, without the keys and values themselves."""
         return self.footprint.places_bytes(self)
 
+    def slot_counts_bytes(self) -> int:
+        """What the counts by slot take. It is no part of `memory_bytes`, by which keys are evicted and writes refused:
+        only a replica that was asked has them."""
+        return 0 if self._slot_counts is None else self._slot_counts.memory_bytes()
+
     def usage_bytes(self, key: bytes) -> int:
         """Bytes that a key takes, with its value and its share of the indexes; 0 if there is no such key."""
         value = self.peek(key)

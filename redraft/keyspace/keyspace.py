@@ -449,6 +449,10 @@ class Keyspace:
         """The part of `memory_bytes` that the indexes of keys take, without the keys and values themselves."""
         return sum(database.places_bytes() for database in self.databases.values() if database.size)
 
+    def slot_counts_bytes(self) -> int:
+        """What the counts of keys by slot take, besides `memory_bytes`."""
+        return sum(database.slot_counts_bytes() for database in self.databases.values())
+
     def unwritten_bytes(self) -> int:
         """The memory that the sets of unflushed keys take, those of a flush under way included; 0 without such keys."""
         databases = self.parts()

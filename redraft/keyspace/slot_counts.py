@@ -9,10 +9,12 @@ Invariant (`Database.check`): the counts are those of the keys in the segments t
 
 from __future__ import annotations
 
+import sys
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 
 from redraft.slots import key_slot, slots_of
+from redraft.values.sizes import NUMBER_BYTES
 
 COUNTED_KEYS = 2048
 """Keys that are counted in about a millisecond."""
@@ -51,6 +53,10 @@ class SlotCounts:
             return
         for slot, count in Counter(slots_of(keys)).items():
             self._change(slot, -count)
+
+    def memory_bytes(self) -> int:
+        """What the counts take: the dict, and a number for each slot. Most counts are small, and take nothing."""
+        return sys.getsizeof(self.by_slot) + NUMBER_BYTES * len(self.by_slot)
 
     def _change(self, slot: int, change: int) -> None:
         self.by_slot[slot] += change

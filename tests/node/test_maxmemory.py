@@ -96,3 +96,13 @@ def test_the_leader_alone_says_whether_memory_is_full() -> None:
     say(fleet, here, "CONFIG SET maxmemory 1")
     say(fleet, there, "CONFIG SET maxmemory 0")
     assert say(fleet, there, "SET a 3", "GET a") == [OOM, b"2"]
+
+
+def test_the_counts_by_slot_are_used_memory_but_bring_no_node_nearer_to_its_limit() -> None:
+    """Only the replicas that were asked have them."""
+    client = World().connect()
+    client("MSET", *(word for number in range(5000) for word in (f"key:{number}", "v")))
+    of_keys, before = _used(client), _info(client, "used_memory")
+    slots = len(client("REDRAFT SLOT-KEYS 0 16383")) // 2
+    assert 50 * slots < _info(client, "used_memory") - before < 100 * slots
+    assert _used(client) == of_keys

@@ -159,11 +159,12 @@ def _unsent_bytes(session: Session) -> int:
 
 def memory(node: Side) -> Lines:
     """What the data take, and the whole process beside it. As in Redis, `maxmemory` is of `used_memory` without
-    `mem_not_counted_for_evict`: what the log takes, and the list of keys that are still to be written to the image."""
+    `mem_not_counted_for_evict`: what the log takes, the list of keys that are still to be written to the image, and the
+    counts of keys by slot."""
     rss = node.process.rss_bytes()
     of_keys, _ = node.room.used_bytes()
     of_log, unwritten = node.process.buffer_bytes(), sum(each.shard.keyspace.unwritten_bytes() for each in node.sides)
-    used = of_keys + of_log + unwritten
+    used = of_keys + of_log + unwritten + sum(each.shard.keyspace.slot_counts_bytes() for each in node.sides)
     peak = node.room.peak_bytes(used)
     places = sum(side.shard.keyspace.places_bytes() for side in node.sides)
     of_clients = sum(SESSION_BYTES + client.input_bytes() + _unsent_bytes(client) for client in _sessions(node))
