@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, NamedTuple
 
@@ -31,6 +31,7 @@ from redraft.levels import MOVES
 from redraft.node.move_carrier import Progress
 from redraft.node.session import NO_REPLY
 from redraft.node.session_context import SessionContext
+from redraft.node.side import Side
 from redraft.node.slices import Steps
 from redraft.resp.reply import Map
 from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_of
@@ -136,19 +137,7 @@ def _under_way(number: int, each: SlotMove, progress: Progress | None, now_ns: i
 )  # fmt: skip
 def slot_keys(context: SessionContext, argv: list[bytes]) -> Any:
     """Each shard's leader counts its keys by slot, over all databases; empty slots are left out."""
-    node = context.node
-    first, last = (parse.integer_in(each, 0, SLOT_COUNT - 1, _NOT_SLOTS) for each in argv[2:])
-
-    def steps() -> Steps:
-        while node.shard.keyspace.count_slots(COUNTED_KEYS):
-            yield
-        owners, found = node.slot_map.owners, Counter[int]()
-        for database in node.shard.keyspace.databases.values():
-            found.update(database.count_by_slot())
-        slots = [slot for slot in sorted(found) if first <= slot <= last and owners[slot] == node.place]
-        return [number for slot in slots for number in (slot, found[slot])]
-
-    return context.answer(steps())
+    return _tell_by_slot(context, argv, _count_keys)
 
 
 @_admin(
@@ -159,21 +148,43 @@ def slot_keys(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def slot_bytes(context: SessionContext, argv: list[bytes]) -> Any:
     """Like SLOT-KEYS. Every key is looked at, over several ticks, since one of them may outweigh all others."""
+    return _tell_by_slot(context, argv, _count_bytes)
+
+
+def _tell_by_slot(context: SessionContext, argv: list[bytes], count: Callable[[Side, range], Steps]) -> Any:
+    """Answer with a figure for each of the slots that are asked for, and that the shard owns when `count` has returned
+    the figures."""
     node = context.node
     first, last = (parse.integer_in(each, 0, SLOT_COUNT - 1, _NOT_SLOTS) for each in argv[2:])
+    asked = range(first, last + 1)
 
     def steps() -> Steps:
-        found = Counter[int]()
-        for database in [each for each in node.shard.keyspace.databases.values() if each.size]:
-            for slot in [each for each in range(first, last + 1) if node.slot_map.owners[each] == node.place]:
-                for key in database.keys_in_slot(slot):
-                    if (value := database.peek(key)) is not None:
-                        found[slot] += KEY_BYTES + len(key) + value_bytes(value)
-                    yield
-                yield
-        return [number for pair in sorted(found.items()) for number in pair]
+        found = yield from count(node, asked)
+        slots = [slot for slot in sorted(found) if slot in asked and node.slot_map.owners[slot] == node.place]
+        return [number for slot in slots for number in (slot, found[slot])]
 
     return context.answer(steps())
+
+
+def _count_keys(node: Side, _: range) -> Steps:
+    while node.shard.keyspace.count_slots(COUNTED_KEYS):
+        yield
+    found = Counter[int]()
+    for database in node.shard.keyspace.databases.values():
+        found.update(database.count_by_slot())
+    return found
+
+
+def _count_bytes(node: Side, slots: range) -> Steps:
+    found = Counter[int]()
+    for database in [each for each in node.shard.keyspace.databases.values() if each.size]:
+        for slot in [each for each in slots if node.slot_map.owners[each] == node.place]:
+            for key in database.keys_in_slot(slot):
+                if (value := database.peek(key)) is not None:
+                    found[slot] += KEY_BYTES + len(key) + value_bytes(value)
+                yield
+            yield
+    return found
 
 
 class _Division(NamedTuple):
