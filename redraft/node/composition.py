@@ -69,6 +69,7 @@ from redraft.node.room import Room
 from redraft.node.router import Router
 from redraft.node.scripts import Scripts
 from redraft.node.seen_scripts import SeenScripts
+from redraft.node.session import Session
 from redraft.node.session_context import SessionContext
 from redraft.node.settling import Settling
 from redraft.node.side import FurtherSide, Side, share_config
@@ -244,13 +245,20 @@ def add_groups(
         _add_switch(node)
     node.grow = grow
     node.divide = partial(_add_switch, node)
-    node.desk.on_close.insert(0, lambda session: node.sides[session.side].watches.unwatch(session))
+    node.desk.on_close.insert(0, partial(_leave_sides, node))
     _add_config(node, ConfigGroup(raft_of_config, level))
     _follow_settings(node)
     for side in node.sides:
         _follow_settings_of_side(side)
         side.notifications = Notifications(side)
     node.memory.begin()
+
+
+def _leave_sides(node: Node, session: Session) -> None:
+    """A session has ended: tell the sides at which it may have something, and no others."""
+    node.sides[session.side].watches.unwatch(session)
+    for place in session.guest_places:
+        node.sides[place].forwarding.forget_guest(session)
 
 
 def _first_conf(config: ConfigGroup, group: GroupId) -> ConfState:
@@ -301,7 +309,6 @@ def _add_shard(node: Side, shard: Shard, storage: ShardStorage) -> None:
     node.blocking = Blocking(node)
     node.flusher = Flusher(node, shard, storage)
     node.durability_waits = DurabilityWaits(node.desk, node.clock, shard.raft)
-    node.desk.on_close.insert(0, node.forwarding.forget_guest)
     shard.executor.on_slow = node.observer.on_slow
     node.scripts = Scripts(node, node.busy)
     node.scripts.follow(shard)

@@ -327,7 +327,10 @@ class Forwarding:
         request.number = self._next_number
         self._next_number += 1
         self.held.pop(session.id, None)
-        self._known[session] = leader
+        if self._known.get(session) != leader:
+            self._known[session] = leader
+            if self._node.place not in session.guest_places:
+                session.guest_places += (self._node.place,)
         if request.begins_watch:
             session.watches_remotely = True
         packed = request.packed or pack_all(request.commands)
@@ -561,7 +564,7 @@ class Forwarding:
     def check(self) -> None:
         """Assert the invariants."""
         assert self.held.keys() <= self._requests.keys()
-        assert not any(session.closed for session in self._known)
+        assert all(not session.closed and self._node.place in session.guest_places for session in self._known)
         for request in self._requests.values():
             assert request.session.blocked is not None
             assert request.session.id not in self.held or request.to == NO_NODE

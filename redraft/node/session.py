@@ -108,6 +108,7 @@ class Session:
         "database",
         "encrypted",
         "flags",
+        "guest_places",
         "hello",
         "id",
         "is_guest",
@@ -211,6 +212,8 @@ class Session:
         setting counts."""
         self.written: dict[GroupId, int] = {}
         """The index in each shard's log of the last write that it was answered, as far as that was noted."""
+        self.guest_places: tuple[int, ...] = ()
+        """The places of the sides that have passed on its commands: only their leaders may have a guest for it."""
         self.side = 0
         """The place among the node's sides (`node.side`) of the shard whose keys it watches; for a guest, of its
         shard."""

@@ -171,3 +171,17 @@ def test_a_client_is_unblocked_while_the_leaders_pause_holds_its_command() -> No
     assert waiting.replies() == [None]
     say(fleet, fleet[1].connect(), "CLIENT UNPAUSE")
     assert say(fleet, other, "RPUSH list element", "LLEN list") == [1, 1]
+
+
+def test_a_client_that_goes_leaves_no_guest_at_any_shard() -> None:
+    fleet = fleet_of_four()
+    client = fleet[3].connect()
+    for key in "abcd":  # one of each shard
+        assert say(fleet, client, f"WATCH {key}", "MULTI", f"SET {key} v", "EXEC")[-1] == [b"OK"]
+        assert say(fleet, client, f"BLPOP {{{key}}}list 0.01") == []
+        fleet.pass_time(2 * RAFT_TICK_MS)
+        client.replies()
+    assert [len(fleet[node].node.desk.guests) for node in (1, 2)] == [1, 3]
+    client.hang_up()
+    fleet.settle()
+    assert [len(fleet[node].node.desk.guests) for node in (1, 2)] == [0, 0]

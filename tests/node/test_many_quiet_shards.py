@@ -110,6 +110,15 @@ def test_a_shard_wakes_and_rests_at_the_same_cost_however_many_others_rest(fleet
     assert many == pytest.approx(few, rel=0.02)
 
 
+def test_a_client_goes_at_the_same_cost_however_many_shards_there_are(fleets: tuple[Fleet, Fleet]) -> None:
+    def cost(fleet: Fleet) -> int:
+        client = fleet[1].connect()
+        return lines_of(lambda: fleet[1].node.desk.close(client.session))
+
+    few, many = map(cost, fleets)
+    assert many == few
+
+
 def test_writes_to_all_shards_take_as_many_frames_and_fsyncs_however_many_these_are() -> None:
     def cost(shards: int) -> tuple[int, int]:
         fleet, frames = founded(shards), 0
