@@ -54,8 +54,8 @@ if TYPE_CHECKING:
 
 IDLE_TICKS = 40
 """Raft ticks without work after which a shard may rest, and the node sleep."""
-FIRST_FACTOR = 5
-"""The first shard waits this many times as long."""
+FIRST_IDLE_TICKS = 200
+"""Raft ticks without work after which the first shard may rest."""
 MANY_AWAKE = 64
 """Where more shards than this are awake, they rest sooner in proportion. Heartbeats for a thousand take more than a
 node has: its ticks would grow long, and so would the wait for the rest that ends it."""
@@ -170,7 +170,7 @@ class Resting:
 
     def __init__(self, node: Host) -> None:
         self._node = node
-        self.patience_ticks = IDLE_TICKS
+        self.patience_ticks, self.first_patience_ticks = IDLE_TICKS, FIRST_IDLE_TICKS
         self.config = ConfigRest(node)
         self._ticks = 0
         self._rest_began_at: dict[int, int] = {}
@@ -227,7 +227,7 @@ class Resting:
             silent_ticks = self._ticks - self._last_frame_at.get(raft.leader_id, self._ticks)
             side.reads.on_alive(silent_ticks * self._node.settings.heartbeat_interval)
         elif not raft.is_alone:
-            self._look_at(side, FIRST_FACTOR * self.patience_ticks, is_full)
+            self._look_at(side, self.first_patience_ticks, is_full)
 
     def _look_at_config(self) -> None:
         node = self._node

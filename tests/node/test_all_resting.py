@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-from collections import Counter
-
 import pytest
 from node.test_raft_clock import MS, SECOND, leaderless_ms, live
 
 from redraft.ids import NodeId
 from redraft.levels import ALL_RESTING
-from redraft.node.peers import decode_frame
-from redraft.node.resting import FIRST_FACTOR, IDLE_TICKS
+from redraft.node.resting import FIRST_IDLE_TICKS, IDLE_TICKS
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import know_each_other
 
-ALL_REST = (FIRST_FACTOR + 1) * IDLE_TICKS * RAFT_TICK_MS
+ALL_REST = (FIRST_IDLE_TICKS + IDLE_TICKS) * RAFT_TICK_MS
 
 
 @pytest.fixture
@@ -43,21 +40,6 @@ def test_nodes_take_two_ticks_a_second_and_keep_their_leader(fleet: Fleet) -> No
     assert max(live(fleet, 60 * SECOND).values()) <= 125
     assert all_rest(fleet)
     assert [world.node.shard.raft.term for world in fleet.worlds.values()] == [term] * 3
-
-
-def test_nodes_come_to_beat_in_step(fleet: Fleet) -> None:
-    for _ in range(4):
-        fleet[3].node.raft_tick()
-    fleet.pass_time(3 * SECOND)
-    beats: Counter[int] = Counter()
-    for tick in range(18):
-        for world in fleet.worlds.values():
-            world.node.raft_tick()
-        for _ in range(3):
-            fleet.tick_all()
-            beats.update(tick for _, _, data in fleet.frames if decode_frame(data).beat)
-    assert beats.total() == 12
-    assert all((one - other) % 9 in (0, 1, 8) for one in beats for other in beats)
 
 
 @pytest.mark.parametrize("node", [1, 2])

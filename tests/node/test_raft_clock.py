@@ -24,6 +24,8 @@ def fleet() -> Fleet:
 
 def idle_fleet() -> Fleet:
     fleet = Fleet()
+    for world in fleet.worlds.values():
+        world.node.resting.first_patience_ticks = 1 << 30  # what comes then: `test_all_resting`
     fleet.elect()
     fleet.pass_time((IDLE_TICKS + 2) * RAFT_TICK_MS)
     return fleet

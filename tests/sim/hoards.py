@@ -90,7 +90,7 @@ class Hoards:
         """The leader of a shard makes room by one of these keys."""
         group, keys = what
         cluster, machine = self._cluster, self._cluster.leader(group)
-        if machine is None or not machine.running or not machine.side(group).serves:
+        if machine is None or not machine.running or not machine.side(group).is_in_charge():
             return
         side = machine.side(group)
         held = [key.encode() for key in keys if side.shard.keyspace.databases[0].peek(key.encode()) is not None]

@@ -79,6 +79,8 @@ KEEP_PART = 0.05
 MOST_SLICE_PAUSE_NS = 15 * MS
 REST_TICKS = (1, 8, 40)
 """After so many Raft ticks without work shards rest, by machine: most of them soon, so that they often do."""
+FIRST_REST_TICKS = (5, 40, 10, 200)
+"""The same for the first shard."""
 
 
 class Speeds(NamedTuple):
@@ -287,6 +289,7 @@ class Machine:
             )  # fmt: skip
             node.moving = SlowMoving(self, node)
             node.resting.patience_ticks = REST_TICKS[self.number % len(REST_TICKS)]
+            node.resting.first_patience_ticks = FIRST_REST_TICKS[self.number % len(FIRST_REST_TICKS)]
             for side in node.sides:
                 side.shard.trial.compares = True
             shards_rafts = [(side.shard.group, side.shard.raft) for side in node.sides]

@@ -18,6 +18,13 @@ ELECTION_MS = 500
 SLOW = Speeds(fsync_ns=(2 * SECOND, 2 * SECOND))
 
 
+@pytest.fixture(autouse=True, params=["awake", "resting"])
+def rests(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> bool:
+    """Each test runs with groups that have heartbeats, and with groups that rest as soon as they can."""
+    monkeypatch.setattr("sim.machine.FIRST_REST_TICKS", (5 if request.param == "resting" else 1 << 30,))
+    return bool(request.param == "resting")
+
+
 class Group:
     """Three machines of which one leads."""
 
@@ -28,7 +35,7 @@ class Group:
         self.cluster.run(4 * SECOND)
         leader = self.cluster.leader()
         assert leader is not None
-        assert leader.node.serves
+        assert leader.node.is_in_charge()
         self.leader = leader
         self.followers = [machine for machine in self.cluster.machines.values() if machine is not leader]
         self.term = leader.node.shard.raft.term
@@ -262,3 +269,19 @@ def test_a_node_that_sleeps_after_a_tick_whose_end_took_time_is_not_held_up(monk
     for _ in range(200):
         group.cluster.run(10 * MS)
         assert not node.liveness.board.pulse_for(group.followers[0].id, machine.clock.outside_ns()).excuses
+
+
+def test_idle_nodes_come_to_beat_in_step(rests: bool) -> None:
+    """Then each wakes once for all beats. Where groups are awake, beats leave with heartbeats."""
+    group = Group()
+    group.hold_up(group.followers[0], seconds=0.2)
+    group.cluster.run(10 * SECOND)
+    doors = [machine.node.door for machine in group.cluster.machines.values()]
+    beats_ns: list[list[int]] = [[] for _ in doors]
+    for _ in range(400):
+        before = [door._beaten_at for door in doors]
+        group.cluster.run(5 * MS)
+        for door, at, found in zip(doors, before, beats_ns, strict=True):
+            found += [group.cluster.events.now_ns] * (door._beaten_at != at)
+    assert all(4 <= len(found) <= 5 for found in beats_ns)
+    assert all(min(abs(beats_ns[0][1] - each) for each in found) <= (60 if rests else 160) * MS for found in beats_ns)

@@ -165,8 +165,9 @@ class Fleet:
                 world.node.on_link_opened(back)
 
     def leader(self) -> int:
-        """Who serves."""
-        serving = [node for node, world in self.worlds.items() if node not in self.down and world.node.serves]
+        """Who serves, or will when it is asked."""
+        running = [world for node, world in self.worlds.items() if node not in self.down]
+        serving = [world.id for world in running if world.node.is_in_charge()]
         assert len(serving) == 1, f"serving: {serving}"
         return serving[0]
 
