@@ -352,7 +352,6 @@ class Database:
             others = self.take_strings(keys)
             self.dirty.update(keys)
             self.changes += len(keys) - len(others)
-            self.places.discard(self.size, len(keys) - len(others))
         for key in others:
             self.delete(key)
         return len(keys)
@@ -375,6 +374,7 @@ class Database:
             taken.append(key)
             size += len(key) + len(value)
         self.size -= len(taken)
+        self.places.discard(self.size, len(taken))
         if self._slot_counts is not None:
             self._slot_counts.add_all(taken, -1)
         self.footprint.held_bytes -= size

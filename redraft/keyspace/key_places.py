@@ -87,7 +87,7 @@ class KeyPlaces:
 
     __slots__ = (
         "_crowded", "_deleted", "_entries", "_held", "_lists", "_ordered", "_ordered_places", "_scanned", "_swept_to",
-        "_unplaced_runs",
+        "_tidied_at", "_unplaced_runs",
     )  # fmt: skip
 
     def __init__(self, held: Callable[[Iterable[bytes]], list[bytes]]) -> None:
@@ -107,6 +107,8 @@ class KeyPlaces:
         """The places of its keys. While there are as many as keys, none was added, and it still is in order."""
         self._deleted = 0
         """Keys that were ever deleted."""
+        self._tidied_at = 0
+        """How many those were when the list that is in order last had none of them."""
         self._swept_to = 0
         """The place where the next sweep begins."""
 
@@ -210,7 +212,7 @@ class KeyPlaces:
 
     def _tidy_ordered(self, keys: list[bytes]) -> None:
         """Drop what is deleted from the list that is in order. It stays so: a move deletes it a few keys at a time."""
-        held = self._held(keys)
+        held, self._tidied_at = self._held(keys), self._deleted
         if len(held) < len(keys):
             self._ordered_places = list(compress(self._ordered_places, map({*held}.__contains__, keys)))
             self._entries -= len(keys) - len(held)
@@ -263,7 +265,7 @@ class KeyPlaces:
         and themselves. Nothing may change meanwhile."""
         self.settle(self._entries)
         for list_end, keys in self._lists_from(first):
-            if keys is self._ordered and len(keys) == len(self._ordered_places):
+            if keys is self._ordered and len(keys) == len(self._ordered_places) and self._tidied_at != self._deleted:
                 self._tidy_ordered(keys)
             places = self._in_order(keys) if keys else []
             start, stop = bisect_left(places, first), bisect_left(places, end)
@@ -295,7 +297,7 @@ class KeyPlaces:
             places = _places_of(keys)
             keys.sort(key=dict(zip(keys, places, strict=True)).__getitem__)
             places.sort()
-            self._ordered, self._ordered_places = keys, places
+            self._ordered, self._ordered_places, self._tidied_at = keys, places, self._deleted
         return self._ordered_places
 
     # The whole.
@@ -328,3 +330,5 @@ class KeyPlaces:
                 assert all(place_of(key) >> PART_SHIFT == part for key in each)
         assert entries == self._entries
         assert keys <= found
+        if self._ordered is not None and self._tidied_at == self._deleted:
+            assert keys.issuperset(self._ordered[: len(self._ordered_places)])

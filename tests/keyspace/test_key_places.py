@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Iterable
 
 import pytest
 
@@ -10,7 +11,7 @@ from redraft.ids import SLOT_COUNT
 from redraft.keyspace import key_places
 from redraft.keyspace.database import Database
 from redraft.keyspace.graveyard import Graveyard
-from redraft.keyspace.key_places import CRC_BITS, KeyPlaces, place_of
+from redraft.keyspace.key_places import CRC_BITS, PLACES, KeyPlaces, place_of
 from redraft.slots import key_slot
 from support.tries import tries
 
@@ -133,3 +134,23 @@ def test_keys_of_slots_are_made_ready_some_at_a_time() -> None:
     assert rounds == 5
     places.add_all([b"new-%d" % number for number in range(1000)])
     assert not places.prepare(1)
+
+
+def test_a_list_that_is_in_order_is_looked_through_again_only_after_a_deletion() -> None:
+    """A move asks for each list several times, and a list may have thousands of keys."""
+    keys, looked_at = {b"%d" % number for number in range(500)}, []
+
+    def held(some: Iterable[bytes]) -> list[bytes]:
+        looked_at.append(some)
+        return [key for key in some if key in keys]
+
+    def found() -> set[bytes]:
+        return {key for _, some in places.keys_between(0, PLACES) for key in some}
+
+    places = KeyPlaces(held)
+    places.add_all([*keys])
+    assert found() == found() == keys
+    assert len(looked_at) == 1
+    keys.remove(b"7")
+    places.discard(len(keys))
+    assert found() == keys
