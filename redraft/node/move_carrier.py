@@ -67,7 +67,9 @@ if TYPE_CHECKING:
 log = logging.getLogger("redraft.cluster")
 
 FEW_CHANGES = 100
-"""The slots are sealed once at most this many changed keys remain to be sent."""
+"""The slots are sealed once at most this many changed keys remain to be sent, and a round no longer halves them,"""
+FEWEST_CHANGES = 10
+"""or once at most this many remain. A hundred make the pause two milliseconds longer."""
 MOST_ROUNDS = 20
 """After this many rounds of sending changes, the slots are sealed however many remain."""
 PACED_CHANGES = 1000
@@ -113,7 +115,7 @@ class Progress:
 
     __slots__ = (
         "attempts", "began_ms", "changed", "haste", "is_stuck", "keys", "pause_us", "percent", "phase", "problem",
-        "size_bytes", "started_ns",
+        "size_bytes", "started_ns", "waits",
     )  # fmt: skip
 
     def __init__(self, started_ns: int, began_ms: int) -> None:
@@ -121,6 +123,8 @@ class Progress:
         self.began_ms = began_ms
         """When the move began, by the state's time of the source shard."""
         self.attempts = 0
+        self.waits = 0
+        """How often the destination was still deleting what an earlier move had left. That counts as no attempt."""
         self.phase = "waits"
         self.haste = FULL_HASTE
         """How little its work waits for that of clients (`move_pace`)."""
@@ -171,7 +175,7 @@ class Carrier:
         self._begin_attempt()
 
     def _begin_attempt(self) -> None:
-        self._attempt = self.term << 32 | self.progress.attempts
+        self._attempt = self.term << 32 | self.progress.attempts + self.progress.waits
         self.progress.attempts += 1
         self.progress.haste = FULL_HASTE
 
@@ -292,6 +296,9 @@ class Carrier:
         if answer == encode(OWNED, 2):
             yield from self._catch_up()
             return
+        if answer.startswith(b"-" + STALE.encode()):
+            self.progress.attempts -= 1
+            self.progress.waits += 1
         self._on_time_answer(self._said_ms, answer)
         keyspace = self._keyspace
         keyspace.observe(self)
@@ -321,7 +328,7 @@ class Carrier:
         self.progress.phase, self.progress.percent = "follows", 100
         before = FOR_GOOD
         for _ in range(MOST_ROUNDS):
-            if len(self._changed) <= FEW_CHANGES:
+            if len(self._changed) <= FEWEST_CHANGES or before // 2 < len(self._changed) <= FEW_CHANGES:
                 break
             if len(self._changed) < PACED_CHANGES:
                 self.progress.haste = FULL_HASTE

@@ -380,3 +380,18 @@ def test_a_scan_tells_each_key_once_though_its_shard_has_slots_here_and_there(fl
             if cursor == b"0":
                 break
         assert sorted(found) == sorted(key.encode() for key in KEYS)
+
+
+def test_to_wait_until_the_destination_has_deleted_old_keys_is_no_attempt(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    moved = keys_at(fleet, 0)
+    with monkeypatch.context() as slow:
+        slow.setattr(fleet[1].node.moving, "_clear", lambda: None)
+        ask_to_move(fleet, moved, 2)
+        fleet.pass_time(20 * RAFT_TICK_MS)
+        ask_to_move(fleet, moved, 0)
+        fleet.pass_time(40 * RAFT_TICK_MS)
+        assert fleet[1].node.config.table.moves
+    finish_moves(fleet)
+    assert [each.end.attempts for each in fleet[1].node.config.table.ended] == [1, 1]
