@@ -332,7 +332,10 @@ class Resting:
         if (timer := self._expiry_timers.pop(side.shard.group, None)) is not None:
             timer.cancel()
         ticks = self._ticks - self._rest_began_at.pop(side.shard.group, self._ticks)
-        side.shard.raft.wake(self._node.monotonic_ms(), ticks, silent_ticks)
+        raft = side.shard.raft
+        if raft.rests and raft.leader_id in self._last_frame_at:
+            self._expect_soon(raft.leader_id)  # a follower tells its leader that it wakes, and that one answers
+        raft.wake(self._node.monotonic_ms(), ticks, silent_ticks)
         side.reads.on_alive(silent_ticks * self._node.settings.heartbeat_interval)
 
     # Other nodes.
@@ -354,9 +357,13 @@ class Resting:
     def on_link_lost(self, peer: NodeId) -> None:
         """A link to a node, or from it, is gone. The shards that it leads rest for an election's time more, unless
         it is heard again: they could not elect another leader before."""
+        self._expect_soon(peer)
+        self._on_absent(peer)
+
+    def _expect_soon(self, peer: NodeId) -> None:
+        """Take a node for silent unless it is heard within an election's time, and do not wait for two beats."""
         as_if_heard_at = self._ticks + self._election_ticks() - self._patience_ticks() - 1
         self._last_frame_at[peer] = min(as_if_heard_at, self._last_frame_at.get(peer, as_if_heard_at))
-        self._on_absent(peer)
 
     def _listen(self) -> None:
         """Wake the shards of a node that is silent, and not excused. Each member then waits for a random time, as if it

@@ -103,6 +103,7 @@ class Side(Protocol):
     reads: Reads
     redirect: Redirect
     resolver: Resolver
+    rests: bool
     router: Router
     room: Room
     serves: bool
@@ -323,6 +324,8 @@ class Switch:
         for session in waiting:
             self._node.desk.unblock(session, NO_REPLY)
         for place, side in enumerate(self._node.sides):
+            if side.rests and side.forwarding.is_idle and not side.shard.keyspace.waiters.by_token:
+                continue  # nothing waits there: else each move would wake all shards, three times
             side.stir()
             side.reads.begin_again()
             side.forwarding.begin_again()

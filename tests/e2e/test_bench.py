@@ -69,7 +69,7 @@ def test_the_bench_tool_compares_numbers_of_processes(tmp_path: Path) -> None:
 
 def test_the_bench_tool_measures_shards_that_rest(tmp_path: Path) -> None:
     written = tmp_path / "idle.json"
-    options = ["--only", "shards", "--shards", "6", "--seconds", "0.5", "--json", written]
+    options = ["--only", "shards", "--shards", "6", "--seconds", "0.5", "--calm", "1", "--json", written]
     command = [sys.executable, BENCH.with_name("bench-idle"), *options]
     done = subprocess.run(command, capture_output=True, text=True, timeout=RUN_SECONDS, check=False)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -460,3 +460,22 @@ def test_a_shard_that_is_woken_in_the_tick_in_which_it_begins_to_rest_has_one_ti
     node.settings.maxmemory_policy, node.settings.maxmemory = "allkeys-lru", 1
     node.raft_tick()
     assert node.awake.count(side) == 1
+
+
+def test_a_node_that_does_not_answer_a_waking_follower_is_missed_after_an_election_timeout(fleet: Fleet) -> None:
+    """Nobody asks for the last shard, which that node leads, too."""
+    fleet[2].node.door.on_lost(NodeId(9))  # it beats now
+    fleet.settle()
+    fall_silent(fleet, 2)
+    for node in (1, 3):
+        fleet[node].connect().ask(f"GET {KEYS[1]}")
+    fleet.pass_time(650)
+    assert all(3 not in places for places in resting(fleet).values())
+
+
+def test_a_move_wakes_only_its_own_shards(fleet: Fleet) -> None:
+    fleet[1].node.changes.ask(MoveSlots(((0, 9),), GroupId(2)), lambda _: None)
+    for _ in range(20):
+        fleet.pass_time(RAFT_TICK_MS)
+        assert all({2, 3} <= {*places} for places in resting(fleet).values())
+    assert fleet[1].node.slot_map.places[0] == 1
