@@ -262,7 +262,8 @@ class App:
             listening = ExitStack()
             signals = listening.enter_context(trio.open_signal_receiver(*STOPPING))
             start(lambda: self._watch_signals(node, reactor, signals, listening), ends_all=False)
-            start(lambda: self._housekeep(node, reactor, persistence))
+            start(lambda: self._housekeep(node, reactor))
+            start(lambda: persistence.sync_every_second(reactor.pause))
             snapshots = SnapshotQueue(
                 lambda side, peer: send_snapshot(side, reactor, self._storages[side.shard.group], peer), reactor.wake
             )
@@ -318,7 +319,7 @@ class App:
                 reactor.wake()
                 return
 
-    async def _housekeep(self, node: Node, reactor: Reactor, persistence: Persistence) -> None:
+    async def _housekeep(self, node: Node, reactor: Reactor) -> None:
         rounds = 0
         await trio.to_thread.run_sync(int)  # Have trio allocate what it keeps for threads before data fill memory.
         while True:
@@ -338,8 +339,6 @@ class App:
                 self._migrations.kept.close_idle()
                 if len(node.awake) < len(node.sides):
                     self._opened.close_unused({self._storages[side.shard.group].image for side in node.awake})
-                if self._settings.appendfsync == "everysec":
-                    await trio.to_thread.run_sync(persistence.sync_if_needed)
                 if (promises := node.memory.others.take_unsaved()) is not None:
                     self._promises.newest = promises
                     await trio.to_thread.run_sync(self._promises.write)

@@ -19,7 +19,9 @@ from __future__ import annotations
 import queue
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+
+import trio
 
 from redraft.errors import RedraftError
 from redraft.node.process_facts import Fsyncs
@@ -34,6 +36,8 @@ PATIENT_FACTOR = 4
 next entries, which then share a log write; the way through the thread costs another wake-up and another tick."""
 MEAN_WEIGHT = 1 / 16
 """The weight of the newest fsync in the running mean."""
+SYNC_SECONDS = 1.0
+"""How long `everysec` leaves a write to the operating system."""
 
 
 class Persistence:
@@ -110,6 +114,18 @@ class Persistence:
         """Fsync what `everysec` and `no` left to the operating system; for a thread, once a second and at the end."""
         if self._unsynced:
             self.sync()
+
+    async def sync_every_second(self, pause: Callable[[float], Awaitable[None]]) -> None:
+        """Under `everysec`, fsync a second after a write; for ever. `pause` ends with a tick of Raft's clock.
+        One follows a write at once, but an idle node takes too few to count the second by. Raises StorageError."""
+        while True:
+            if self._settings.appendfsync != "everysec":
+                await pause(SYNC_SECONDS)
+            elif self._unsynced:
+                await trio.sleep(SYNC_SECONDS)
+                await trio.to_thread.run_sync(self.sync_if_needed)
+            else:
+                await pause(0)
 
     def close(self) -> None:
         """End the thread."""

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from unittest import mock
 
 import pytest
+import trio
+import trio.testing
 
 from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId, Term
 from redraft.node.replica import Persist
@@ -77,3 +79,28 @@ def test_what_is_written_while_an_fsync_ends_is_left_to_the_next(tmp_path: Path)
     persistence.sync_if_needed()
     member.store.close()
     assert persistence.fsyncs == 2
+
+
+def test_everysec_syncs_a_second_after_a_write_although_the_node_sleeps_again(tmp_path: Path) -> None:
+    member = Member(tmp_path / "log", "everysec")
+    persistence, ticked, synced_at = member.persistence, trio.Event(), []
+
+    async def until_the_only_tick(_: float) -> None:
+        await (trio.sleep_forever() if ticked.is_set() else ticked.wait())
+
+    async def in_place_of_a_thread(sync: Callable[[], None]) -> None:
+        sync()
+        synced_at.append(trio.current_time())
+
+    async def main() -> None:
+        with trio.move_on_after(60):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(persistence.sync_every_second, until_the_only_tick)
+                await trio.sleep(10)
+                persistence.write([], lambda: None)
+                ticked.set()
+
+    with mock.patch.object(trio.to_thread, "run_sync", in_place_of_a_thread):
+        trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    member.store.close()
+    assert (synced_at, persistence.fsyncs) == ([11], 1)
