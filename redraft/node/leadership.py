@@ -111,6 +111,8 @@ class Leadership:
         """Called when another node no longer leads."""
         self.on_won: list[Callable[[], None]] = []
         """Called when this node has begun to lead."""
+        self.on_serving: Callable[[], None] = lambda: None
+        """Called when this node begins to serve, also after a rest, and before it executes what was held."""
         self.on_looked: Callable[[], None] = lambda: None
         """Called after each check of who leads, whether or not the leader has changed."""
         self.changes = LeadChanges()
@@ -140,6 +142,7 @@ class Leadership:
             node.serves = serves
             if serves:
                 node.shard.present.set_clock(node.clocks.now_ms())
+                self.on_serving()
         self.on_looked()
 
     def permission(self) -> Permission | None:

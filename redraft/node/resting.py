@@ -86,6 +86,12 @@ class Asks(Protocol):
     def is_idle(self) -> bool: ...
 
 
+class Ticks(Protocol):
+    """Raft's clock, which may sleep."""
+
+    def wake(self) -> None: ...
+
+
 class Sleeper(Protocol):
     """What rests and wakes with a group's member: a side, or `ConfigRest`."""
 
@@ -139,6 +145,9 @@ class Host(Protocol):
     @property
     def awake(self) -> Sequence[Side]: ...
 
+    @property
+    def raft_clock(self) -> Ticks: ...
+
     def monotonic_ms(self) -> int: ...
 
 
@@ -161,6 +170,7 @@ class ConfigRest:
 
     def rise(self, silent_ticks: int) -> None:
         """Rest no more; from the leader's node nothing has come for `silent_ticks`."""
+        self._node.raft_clock.wake()  # the ticks that the node has slept through belong to the rest
         self.woke_at = self._node.door.now
         self._node.config.raft.wake(self._node.monotonic_ms(), 0, silent_ticks)
 

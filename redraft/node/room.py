@@ -15,8 +15,8 @@ The limit is the node's. Where it has several shards, each evicts a part of the 
 bytes, also where only the others are written to. A part of less than half an average key is dropped: else each write to
 a shard that has few keys would cost it one of them.
 
-Invariant: `left_bytes` is looked at anew in each tick, after each batch that was executed, and after each change of the
-limit or of the policy.
+Invariant: `left_bytes` is looked at anew in each tick, after each batch that was executed, after each change of the
+limit or of the policy, and when the node begins to serve.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 from node.test_raft_clock import MS, SECOND, leaderless_ms, live
 
@@ -9,7 +11,7 @@ from redraft.ids import NodeId
 from redraft.levels import ALL_RESTING
 from redraft.node.resting import FIRST_IDLE_TICKS, IDLE_TICKS
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import know_each_other
+from support.shards import WorldOfFour, know_each_other, place_of
 
 ALL_REST = (FIRST_IDLE_TICKS + IDLE_TICKS) * RAFT_TICK_MS
 
@@ -159,3 +161,55 @@ def test_a_node_alone_takes_a_tick_a_second_and_removes_keys_in_time() -> None:
     assert live(fleet, 20 * SECOND)[1] <= 21
     live(fleet, 5700 + 2 * RAFT_TICK_MS)
     assert fleet[1].node.shard.keyspace.database(0).size == 0
+
+
+def test_the_first_write_after_a_rest_is_refused_if_another_shard_has_filled_the_memory() -> None:
+    fleet = Fleet(world=WorldOfFour, maxmemory=20_000)
+    fleet.elect()
+    know_each_other(fleet)
+    live(fleet, 2 * ALL_REST)
+    world = fleet[1]
+    assert all(side.rests for side in world.node.sides)
+    assert isinstance(world, WorldOfFour)
+    keys = {place_of(key.encode(), world): key for key in "abcdefgh"}
+    client = world.connect()
+    assert say(fleet, client, f"SET {keys[1]} {'v' * 60_000}") == [b"OK"]
+    live(fleet, SECOND)
+    for place in (0, 2, 3):
+        (reply,) = say(fleet, client, f"SET {keys[place]} 1")
+        assert "OOM" in str(reply)
+
+
+def test_the_ticks_that_a_node_has_slept_through_are_no_silence_of_the_config_leader(fleet: Fleet) -> None:
+    """The server opens a link between two ticks."""
+    world = fleet[2]
+    node, raft = world.node, world.node.config.raft
+    live(fleet, (node.raft_clock.next_ns - world.clock.ns) // MS)
+    world.clock.ns = node.raft_clock.next_ns - 2 * RAFT_TICK_MS * MS
+    node.on_link_opened(NodeId(1))
+    world.tick()
+    with mock.patch.object(raft, "_timeout_ticks", raft.election_ticks):  # the shortest wait that it may draw
+        assert raft.ticks_to_due() >= raft.election_ticks - 1
+
+
+def test_a_leader_whose_wall_clock_goes_wrong_hands_over(fleet: Fleet) -> None:
+    fleet[1].clock.wall_ms += 60_000
+    live(fleet, 4 * SECOND)
+    assert fleet.leader() in (2, 3)
+
+
+def test_a_leader_that_hears_nobody_any_more_is_replaced(fleet: Fleet) -> None:
+    fleet.cuts |= {(NodeId(other), NodeId(1)) for other in (2, 3)}
+    live(fleet, 4 * SECOND)
+    assert fleet.leader() in (2, 3)
+    assert config_leaders(fleet) in ([2], [3])
+
+
+def test_a_watch_outlasts_a_rest(fleet: Fleet) -> None:
+    clients = [fleet[node].connect() for node in (1, 2)]
+    for client, key in zip(clients, "ab", strict=True):
+        assert say(fleet, client, f"WATCH {key}", "MULTI", f"INCR {key}") == [b"OK", b"OK", b"QUEUED"]
+    for client in clients:
+        live(fleet, ALL_REST)
+        assert all_rest(fleet)
+        assert say(fleet, client, "EXEC") == [[1]]
