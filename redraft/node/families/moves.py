@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from redraft.cluster.last_split import maybe_last_split
 from redraft.cluster.slot_moves import (
@@ -41,6 +41,7 @@ _NOT_SO_MANY = "ERR a shard is divided into 2 parts or more, and into no more th
 _NOT_A_NUMBER = "ERR shards and moves are whole numbers from 1 on"
 _HOW_TO_SPLIT = "ERR say REDRAFT SPLIT <shard> [AT <slot>|INTO <parts>] [AGAIN] [AFTER <move>]"
 
+_Change = TypeVar("_Change", SplitShard, MoveSlots)
 _admin = partial(
     command, flags="noscript no_multi admin", group="server", since="7.0.0", acl="admin dangerous", level=MOVES
 )
@@ -224,30 +225,40 @@ def _read_division(words: list[bytes]) -> _Division:
     " is newer than that one",
 )  # fmt: skip
 def split(context: SessionContext, argv: list[bytes]) -> Any:
-    """Tells the numbers of the split's moves, also to whoever repeats a split that is under way.
-
-    This node's table may be old. The config group refuses a split that was planned by an old one; any other answer
-    waits until the node has caught up."""
+    """Tells the numbers of the split's moves, also to whoever repeats a split that is under way. The config group
+    refuses a split that was planned by an old table."""
     group = GroupId(parse.integer_in(argv[2], 1, (1 << 31) - 1, _NOT_A_NUMBER))
-    node, session, asked = context.node, context.session, _read_division(argv[3:])
+    node, asked = context.node, _read_division(argv[3:])
 
-    def plan() -> SplitShard | list[int] | CommandError:
+    def ask(change: SplitShard) -> Any:
+        first = change.last_move + 1
+        numbers = list(range(first, first + len(change.parts)))  # one for each part, or the table refuses
+        return node.membership.change_moves(context.session, change, lambda: numbers)
+
+    return _follow_plan(context, argv, lambda: _plan_split(node.config.tables, group, asked), ask)
+
+
+def _follow_plan(
+    context: SessionContext, argv: list[bytes], plan: Callable[[], _Change | list[int]], ask: Callable[[_Change], Any]
+) -> Any:
+    """Ask for the change that a command plans. This node's table may be old: so where the plan is to tell of some
+    moves, or raises CommandError, it is made again once the node has caught up."""
+
+    def outcome() -> _Change | list[int] | CommandError:
         try:
-            return _plan_split(node.config.tables, group, asked)
+            return plan()
         except CommandError as refusal:
             return refusal
 
     def once_caught_up() -> Any:
-        if not isinstance(answer := plan(), SplitShard):
+        if isinstance(answer := outcome(), list | CommandError):
             return answer
-        session.backlog.appendleft(argv)  # there is something to do after all
+        context.session.backlog.appendleft(argv)  # there is something to do after all
         return NO_REPLY
 
-    if not isinstance(change := plan(), SplitShard):
-        return node.membership.catch_up(session, once_caught_up)
-    first = change.last_move + 1
-    numbers = list(range(first, first + len(change.parts)))  # one for each part, or the table refuses
-    return node.membership.change_moves(session, change, lambda: numbers)
+    if isinstance(change := outcome(), list | CommandError):
+        return context.node.membership.catch_up(context.session, once_caught_up)
+    return ask(change)
 
 
 def _plan_split(tables: Sequence[Table], group: GroupId, asked: _Division) -> SplitShard | list[int]:
@@ -298,10 +309,18 @@ def _leaving_together(moves: Moves, group: GroupId, slots: list[int]) -> list[in
 @_admin("REDRAFT MERGE", 4, summary="Have a shard take all slots of another one")
 def merge(context: SessionContext, argv: list[bytes]) -> Any:
     to, emptied = (GroupId(parse.integer_in(word, 1, (1 << 31) - 1, _NOT_A_NUMBER)) for word in argv[2:])
-    table = context.node.config.table
-    record = table.shards.get(emptied)
     if to == emptied:
         raise CommandError(f"ERR shard {to} cannot be merged into itself")
+
+    def ask(change: MoveSlots) -> Any:
+        return _ask_to_move(context, change.slots, to)
+
+    return _follow_plan(context, argv, lambda: _plan_merge(context.node.config.table, to, emptied), ask)
+
+
+def _plan_merge(table: Table, to: GroupId, emptied: GroupId) -> MoveSlots | list[int]:
+    """The change that empties a shard; no moves if it is empty. Raises CommandError."""
+    record = table.shards.get(emptied)
     if record is None:
         raise CommandError(f"ERR there is no shard {emptied} to be merged into shard {to}")
     if to not in table.shards:
@@ -309,6 +328,4 @@ def merge(context: SessionContext, argv: list[bytes]) -> Any:
     for number, each in table.moves.items():
         if each.to == emptied and not each.is_cancelled:
             raise CommandError(f"ERR move {number} brings slots to shard {emptied}: wait for its end, or cancel it")
-    if not record.slots:
-        return []
-    return _ask_to_move(context, record.slots, to)
+    return MoveSlots(record.slots, to) if record.slots else []
