@@ -23,4 +23,12 @@ OF_REST = (
         ("raft/leader.py", "each.active and each.round >= self._waking_round", "each.active"),
         ("raft/member.py", "self.rests = has_all and not", "self.rests = not"),
     ), shards=4, only="break"),
+    Mutation("first-rests-for-ever", "a first shard that rests does not wake when its leader is gone", (
+        ("node/resting.py", "if sleeper.rests and _follows(raft, (peer,)):",
+         "if sleeper.rests and sleeper is not self._node and _follows(raft, (peer,)):"),
+    ), only="rest"),
+    Mutation("config-rests-for-ever", "a config group that rests does not wake when its leader is gone", (
+        ("node/resting.py", "if sleeper.rests and _follows(raft, (peer,)):",
+         "if sleeper.rests and sleeper is not self.config and _follows(raft, (peer,)):"),
+    )),
 )  # fmt: skip
