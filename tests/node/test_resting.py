@@ -479,3 +479,46 @@ def test_a_move_wakes_only_its_own_shards(fleet: Fleet) -> None:
         fleet.pass_time(RAFT_TICK_MS)
         assert all({2, 3} <= {*places} for places in resting(fleet).values())
     assert fleet[1].node.slot_map.places[0] == 1
+
+
+def test_a_read_that_waits_at_a_resting_follower_follows_its_slot(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The leader's frames are late: first the one that announces the rest, then those with the read index and with the
+    move. The follower hears of the move from the config group meanwhile."""
+    key, staying, *_ = [key for key in map(str, range(20)) if key_slot(key.encode()) // 4096 == 1]
+    slot = key_slot(key.encode())
+    writer, reader = fleet[2].connect(), fleet[3].connect()
+    leader, follower = fleet[2].node.sides[1], fleet[3].node.sides[1]
+    assert say(fleet, writer, f"SET {key} old") == [b"OK"]
+    while leader.idle_ticks < PATIENCE_TICKS:
+        fleet.pass_time(RAFT_TICK_MS)
+    late: list[Frame] = []
+    receive = fleet[3].node.incoming.receive_frame
+    monkeypatch.setattr(
+        fleet[3].node.incoming,
+        "receive_frame",
+        lambda sender, frame: late.append(frame) if sender == 2 else receive(sender, frame),
+    )
+
+    def deliver(count: int) -> None:
+        for _ in range(count):
+            receive(NodeId(2), late.pop(0))
+
+    fleet.pass_time(RAFT_TICK_MS)
+    assert leader.shard.raft.rests
+    until_the_rest = len(late)
+    assert say(fleet, writer, f"SET {key} new") == [b"OK"]
+    assert say(fleet, reader, f"GET {key}") == []
+    fleet.pass_time(RAFT_TICK_MS)
+    deliver(until_the_rest)
+    fleet.pass_time(RAFT_TICK_MS)
+    assert follower.rests
+    fleet[1].node.changes.ask(MoveSlots(((slot, slot),), GroupId(1)), lambda _: None)
+    while leader.shard.keyspace.databases[0].size:
+        fleet.pass_time(RAFT_TICK_MS)
+    assert say(fleet, writer, f"SET {staying} v") == [b"OK"]  # its entry tells that the deletion is committed
+    deliver(len(late))
+    monkeypatch.undo()
+    fleet.pass_time(RAFT_TICK_MS)
+    assert reader.replies() == [b"new"]
