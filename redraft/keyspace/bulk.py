@@ -25,6 +25,7 @@ RECEIPTS = b"-"
 """Stands for the number of a database where receipts are brought."""
 MOST_AT_HAND = 16
 HANDFUL = 64
+"""Keys whose values are looked up at once. Those of the handful in which a span ends are looked up twice."""
 
 
 class Bulk(msgspec.Struct, frozen=True, array_like=True):
@@ -164,7 +165,7 @@ def gather(database: Database, span: Span) -> Gathered:
 
 
 def _handfuls(database: Database, span: Span) -> Iterator[tuple[list[int], list[bytes]]]:
-    """The places and keys of a span, a few at a time: those among which the span ends are looked up twice."""
+    """The places and keys of a span, a handful at a time."""
     for places, keys in database.keys_between(span.first, span.end):
         for first in range(0, len(keys), HANDFUL):
             yield places[first : first + HANDFUL], keys[first : first + HANDFUL]

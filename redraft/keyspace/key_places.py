@@ -108,7 +108,7 @@ class KeyPlaces:
         self._deleted = 0
         """Keys that were ever deleted."""
         self._tidied_at = 0
-        """How many those were when the list that is in order last had none of them."""
+        """What `_deleted` was when the list that is in order was last rid of deleted keys."""
         self._swept_to = 0
         """The place where the next sweep begins."""
 

@@ -67,9 +67,9 @@ if TYPE_CHECKING:
 log = logging.getLogger("redraft.cluster")
 
 FEW_CHANGES = 100
-"""The slots are sealed once at most this many changed keys remain to be sent, and a round no longer halves them,"""
+"""The slots are sealed once at most this many changed keys remain to be sent, and a round no longer halves them."""
 FEWEST_CHANGES = 10
-"""or once at most this many remain. A hundred make the pause two milliseconds longer."""
+"""The slots are sealed in any case once at most this many remain. A hundred make the pause two milliseconds longer."""
 MOST_ROUNDS = 20
 """After this many rounds of sending changes, the slots are sealed however many remain."""
 PACED_CHANGES = 1000
@@ -175,7 +175,7 @@ class Carrier:
         self._begin_attempt()
 
     def _begin_attempt(self) -> None:
-        self._attempt = self.term << 32 | self.progress.attempts + self.progress.waits
+        self._attempt = self.term << 32 | (self.progress.attempts + self.progress.waits)
         self.progress.attempts += 1
         self.progress.haste = FULL_HASTE
 

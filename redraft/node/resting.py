@@ -24,6 +24,8 @@ ticks, and only count them. Then the beats of the nodes are all that is left.
 
 Invariants: a further side is in `Node.awake` or rests, and the first one is always there; no member of a group rests
 whose leader's node was found silent.
+
+The file is long because when a group may rest and when it must wake both depend on which nodes are heard.
 """
 
 from __future__ import annotations
@@ -344,7 +346,9 @@ class Resting:
         ticks = self._ticks - self._rest_began_at.pop(side.shard.group, self._ticks)
         raft = side.shard.raft
         if raft.rests and raft.leader_id in self._last_frame_at:
-            self._expect_soon(raft.leader_id)  # a follower tells its leader that it wakes, and that one answers
+            # A follower tells its leader that it wakes, and that one answers. Where it does not tell (`silent_ticks`),
+            # the node is silent already, or has just opened a link and is about to speak.
+            self._expect_soon(raft.leader_id)
         raft.wake(self._node.monotonic_ms(), ticks, silent_ticks)
         side.reads.on_alive(silent_ticks * self._node.settings.heartbeat_interval)
 

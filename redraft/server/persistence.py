@@ -116,8 +116,11 @@ class Persistence:
             self.sync()
 
     async def sync_every_second(self, pause: Callable[[float], Awaitable[None]]) -> None:
-        """Under `everysec`, fsync a second after a write; for ever. `pause` ends with a tick of Raft's clock.
-        One follows a write at once, but an idle node takes too few to count the second by. Raises StorageError."""
+        """Under `everysec`, fsync a second after a write; for ever. Raises StorageError.
+
+        `pause` ends with a tick of Raft's clock. Such a tick soon follows each write, so `pause` serves to notice one.
+        It cannot measure the second, since an idle node skips most ticks.
+        """
         while True:
             if self._settings.appendfsync != "everysec":
                 await pause(SYNC_SECONDS)

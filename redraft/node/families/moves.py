@@ -241,8 +241,8 @@ def split(context: SessionContext, argv: list[bytes]) -> Any:
 def _follow_plan(
     context: SessionContext, argv: list[bytes], plan: Callable[[], _Change | list[int]], ask: Callable[[_Change], Any]
 ) -> Any:
-    """Ask for the change that a command plans. This node's table may be old: so where the plan is to tell of some
-    moves, or raises CommandError, it is made again once the node has caught up."""
+    """Ask for the change that a command plans. If `plan` finds nothing to change (it returns the numbers of moves, or
+    raises CommandError), this node's table may be old: then the node catches up, and plans again."""
 
     def outcome() -> _Change | list[int] | CommandError:
         try:
