@@ -225,10 +225,11 @@ def test_a_move_that_is_cancelled_before_its_turn_is_told_as_cancelled(fleet: Fl
 def test_a_node_with_an_old_table_does_not_say_that_there_is_nothing_to_merge(fleet: Fleet) -> None:
     assert ask(fleet, "REDRAFT MERGE 1 2") == [1]
     finish_moves(fleet)
-    client = fleet[3].connect()
+    client, other = fleet[3].connect(), fleet[3].connect()
     with deaf(fleet[3].node.config.raft):
         assert ask(fleet, "REDRAFT MOVE 7 2", node=1) == [2]
         finish_moves(fleet)
         assert say(fleet, client, "REDRAFT MERGE 1 2") == []
+        assert say(fleet, other, "CLIENT GETNAME") == [None]
     fleet.pass_time(20 * RAFT_TICK_MS)
-    assert client.replies() == [[3]]
+    assert (client.replies(), other.replies()) == ([[3]], [])

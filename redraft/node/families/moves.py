@@ -244,6 +244,8 @@ def _follow_plan(
     """Ask for the change that a command plans. If `plan` finds nothing to change (it returns the numbers of moves, or
     raises CommandError), this node's table may be old: then the node catches up, and plans again."""
 
+    session = context.session  # the context will be another client's
+
     def outcome() -> _Change | list[int] | CommandError:
         try:
             return plan()
@@ -253,11 +255,11 @@ def _follow_plan(
     def once_caught_up() -> Any:
         if isinstance(answer := outcome(), list | CommandError):
             return answer
-        context.session.backlog.appendleft(argv)  # there is something to do after all
+        session.backlog.appendleft(argv)  # there is something to do after all
         return NO_REPLY
 
     if isinstance(change := outcome(), list | CommandError):
-        return context.node.membership.catch_up(context.session, once_caught_up)
+        return context.node.membership.catch_up(session, once_caught_up)
     return ask(change)
 
 
