@@ -135,11 +135,6 @@ class Reads:
 
     # Reads of sessions here.
 
-    @property
-    def is_idle(self) -> bool:
-        """Whether no read waits. One may wait during a rest, if its question has crossed the announcement."""
-        return not (self._rounds or self.gathered)
-
     def take(self, session: Session, commands: list[list[bytes]], command: Command | None = None) -> None:
         """Execute reads as soon as they may be; the session does nothing else until then. `command` is what all of them
         call, where that is known."""

@@ -324,10 +324,8 @@ class Switch:
         for session in waiting:
             self._node.desk.unblock(session, NO_REPLY)
         for place, side in enumerate(self._node.sides):
-            is_idle = side.reads.is_idle and side.forwarding.is_idle and not side.shard.keyspace.waiters.by_token
-            if side.rests and is_idle:
-                continue  # nothing waits there: else each move would wake all shards, three times
-            side.stir()
+            if not side.rests:  # else each move would wake all shards; what waits at one wakes it as it goes on
+                side.stir()
             side.reads.begin_again()
             side.forwarding.begin_again()
             side.blocking.begin_reads_again(partial(self._is_elsewhere, place))
