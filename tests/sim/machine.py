@@ -407,9 +407,10 @@ class Machine:
             raise AssertionError(f"node {self.id} has a wrong past: {error}") from error
         if isinstance(error, OldCopyError) and self.forgotten:
             told = self.outcast = True
-        copies_level = max(each.level for each in self.cluster.machines.values() if each.id == self.id)
-        if copies_level > self.level and f"feature level {copies_level}" in str(error):
-            told, self.level = True, copies_level  # a copy of it was upgraded, and now so is it
+        known = [each for each in self.cluster.machines.values() if each.disk.identity is not None]
+        for copy in known if self in known else ():
+            if copy.id == self.id and copy.level > self.level and f"is at feature level {copy.level}" in str(error):
+                told, self.level = True, copy.level  # a copy of it was upgraded, and now so is it
         if isinstance(error, DamagedDataError) and self.up:
             # The other voters have left since its log was damaged, perhaps by one of the entries that it has dropped.
             told = told or any(
