@@ -100,15 +100,18 @@ def parts(
 
 def _records(
     keyspace: Keyspace, named: NamedKey, changed: Collection[NamedKey], now_ms: int, divides: bool
-) -> Iterable[tuple[bytes, bytes, bytes]]:
+) -> Iterator[tuple[bytes, bytes, bytes]]:
     number, key = named
     database = keyspace.receipts if number == RECEIPTS else keyspace.database(int(number))
     value, deadline_ms = database.peek(key), database.deadlines.get(key)
+    is_whole = not divides or number == RECEIPTS
     if value is None or (deadline_ms is not None and deadline_ms <= now_ms):
-        return ((number, key, b""),)
-    if (len(value) if type(value) is bytes else value_bytes(value)) <= PART_BYTES or not divides or number == RECEIPTS:
-        return ((number, key, codec.encode(value, deadline_ms)),)
-    return ((each.database, key, each.records[0]) for _, each in _portions(database, named, changed))
+        yield number, key, b""
+    elif is_whole or (len(value) if type(value) is bytes else value_bytes(value)) <= PART_BYTES:
+        yield number, key, codec.encode(value, deadline_ms)
+    else:
+        for _, each in _portions(database, named, changed):
+            yield each.database, key, each.records[0]
 
 
 def _portions(database: Database, named: NamedKey, changed: Collection[NamedKey]) -> Iterator[tuple[Portion, Bulk]]:

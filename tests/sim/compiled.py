@@ -3,7 +3,8 @@
 A copy of the sources is compiled once and kept below `build/`, under a digest of them; what changes them makes a new
 one. mypyc cannot make a msgspec.Struct: modules with such classes stay as they are, but in the copy those of `SPLIT`
 give theirs to a module beside them first. So do the few that do what mypyc has no words for (`UNCOMPILED`). A run has
-the same digest as an uncompiled one; that is tried before a copy is used at all.
+the same digest as an uncompiled one; that is tried before a copy is used at all. (mypyc makes a list of a generator
+expression. Where it matters when the items are made, the sources must have a generator function.)
 
 It takes some minutes, a C compiler and setuptools: it is for many hours of virtual time.
 """
@@ -38,7 +39,11 @@ SPLIT = frozenset(
     }
 )
 """Modules that are compiled without their Structs and enumerations."""
-TRIAL = ("--seeds", "1002", "--minutes-virtual", "0.2")
+TRIALS = (
+    ("--seeds", "1002", "--minutes-virtual", "0.2"),
+    ("--seeds", "458120-458125", "--shards", "3", "--only", "move", "--minutes-virtual", "0.3"),
+)
+"""The runs whose digests are compared: one shard, and slots that move."""
 STRUCT = "(msgspec.Struct"
 UNCOMPILED = frozenset(
     {
@@ -120,9 +125,10 @@ def compiled(root: Path, tell: Callable[[str], None]) -> Path:
     done = subprocess.run(command, cwd=making, capture_output=True, text=True, env=environment, check=False)
     if done.returncode:
         raise CompileError(f"mypyc has failed in {making}:\n{(done.stdout + done.stderr)[-4000:]}")
-    runs = [re.sub(" s in .* CPU", "", simulate(each, *TRIAL).stdout.splitlines()[0]) for each in (root, making)]
-    if runs[0] != runs[1]:
-        raise CompileError(f"what was compiled in {making} does something else:\n{runs[0]}\n{runs[1]}")
+    for trial in TRIALS:
+        runs = [re.findall(r"^seed .*; [0-9a-f]{16} ", simulate(each, *trial).stdout, re.M) for each in (root, making)]
+        if runs[0] != runs[1] or not runs[0]:
+            raise CompileError(f"what was compiled in {making} does something else:\n{runs[0]}\n{runs[1]}")
     making.rename(copy)
     return copy
 
