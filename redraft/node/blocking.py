@@ -71,6 +71,7 @@ class Host(Protocol):
     clock: Clock
     desk: Desk
     observer: Observer
+    place: int
     random: Random
     shard: Shard
     table: CommandTable
@@ -387,8 +388,11 @@ class Blocking:
         assert self._following.keys() <= self._sessions.keys()
         assert self._timers.keys() <= self._sessions.keys()
         assert self._calls.keys() <= self._sessions.keys()
-        for session in self._sessions.values():
+        for token, session in self._sessions.items():
             assert session.blocked is not None
+            command = self._calls[token].command if token in self._calls else None
+            if session.is_guest and session.whole is None and command is not None and command.kind is Kind.DATA_WRITE:
+                assert session.side == self._node.place, "a guest's pop waits in a shard that its node has not asked"
 
 
 def end_early(desk: Desk, session: Session, *, by_error: bool) -> bool:

@@ -112,6 +112,8 @@ class Invariants:
         self._cluster = cluster
         self._digest_every = 1 if thorough else DIGEST_EVERY
         self._check_every = 1 if thorough else CHECK_EVERY
+        self.releases_waits: Machine | None = None
+        """The last machine to end a pause that a move has met. Its waits are looked at after each event."""
         self.groups = {group: GroupFacts() for group in cluster.groups}
         self.digests: dict[tuple[GroupId, Index], tuple[str, NodeId]] = {}
         self.traces: dict[tuple[GroupId, Index], tuple[int, NodeId]] = {}
@@ -257,6 +259,9 @@ class Invariants:
         self._count += 1
         if self._count % self._check_every == 0:
             machine.node.check()
+        elif machine is self.releases_waits:
+            for side in machine.node.sides:
+                side.blocking.check()
 
     def _look(self, machine: Machine, group: GroupId, raft: RaftNode) -> None:
         seen = self._seen[machine.number, group]

@@ -139,6 +139,9 @@ class Relay:
             )
         if self._kind != LISTS:
             self._send([self._push()])
+        elif self._pausing is not None:  # one waits in the pause for the key that leaves
+            pop = Errand(("BLPOP", self._keys[0], 4), Transfer((self._keys[0],), OUTSIDE))
+            events.after(3 * MS, self._send, [pop])
         for within_ns in (3 * MS, 3 * MS, 10 * MS, BUSY_NS):
             events.after(random.randint(0, within_ns), self._send_any)
         events.after(LASTS_NS, self._begin_emptying)
@@ -147,6 +150,7 @@ class Relay:
         """The move is done or given up: end the pause, and push elements for those who still wait."""
         if self._pausing is not None and self._pausing.up:
             Asking(self._cluster, self._pausing, ("CLIENT", "UNPAUSE"))
+            self._cluster.invariants.releases_waits = self._pausing
         self._pausing = None
         if self._kind == LISTS:
             self._cluster.events.after(self._random.randint(0, SECOND), self._push_to_all)
