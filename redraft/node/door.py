@@ -33,7 +33,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from redraft.errors import CommandError
 from redraft.ids import NodeId
 from redraft.node.greeted import Hello
-from redraft.node.links import FRESH_NS, IncomingLink, PulseLink, Receiver
+from redraft.node.links import FRESH_NS, IncomingLink, Listens, PulseLink, Receiver
 from redraft.node.peer_greeting import OUTCAST, REFUSED, Introduction, decode_introduction
 from redraft.node.session import NO_REPLY, Blocked, Session
 from redraft.resp.reply import OK
@@ -87,6 +87,9 @@ class Host(Protocol):
 
     @property
     def incoming(self) -> Receiver: ...
+
+    @property
+    def resting(self) -> Listens: ...
 
     @property
     def id(self) -> NodeId: ...

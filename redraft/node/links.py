@@ -47,6 +47,12 @@ class Receiver(Protocol):
     def on_pulse_lost(self, link: PulseLink) -> None: ...
 
 
+class Listens(Protocol):
+    """Notices which nodes fall silent."""
+
+    def on_bytes(self, peer: NodeId) -> None: ...
+
+
 class Host(Protocol):
     """What this module needs from the node."""
 
@@ -57,6 +63,9 @@ class Host(Protocol):
 
     @property
     def incoming(self) -> Receiver: ...
+
+    @property
+    def resting(self) -> Listens: ...
 
 
 class IncomingLink:
@@ -93,6 +102,7 @@ class IncomingLink:
             self._node.incoming.receive_frame(self.peer, frame)
         if self._frames.has_part:
             self._node.liveness.on_bytes(self.peer)
+            self._node.resting.on_bytes(self.peer)
         else:
             self._node.liveness.on_drained(self.peer)
 

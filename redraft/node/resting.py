@@ -189,7 +189,7 @@ class Resting:
         """When each further shard that rests began to, in ticks."""
         self._expiry_timers: dict[int, Timer] = {}
         """For each resting shard with expiring keys, the timer that wakes it."""
-        self._last_frame_at: dict[NodeId, int] = {}
+        self._heard_at: dict[NodeId, int] = {}
         """The tick in which something came last from each node."""
         self._silent: set[NodeId] = set()
         self._present: set[NodeId] = set()
@@ -236,7 +236,7 @@ class Resting:
         if side.rests and raft.must_wake():
             side.stir()
         if side.rests:
-            silent_ticks = self._ticks - self._last_frame_at.get(raft.leader_id, self._ticks)
+            silent_ticks = self._ticks - self._heard_at.get(raft.leader_id, self._ticks)
             side.reads.on_alive(silent_ticks * self._node.settings.heartbeat_interval)
         elif not raft.is_alone:
             self._look_at(side, self.first_patience_ticks, is_full)
@@ -312,7 +312,7 @@ class Resting:
         is_lonely = raft.is_alone and len(table.nodes) == 1 and side.idle_ticks > self.patience_ticks
         if is_lonely and due > 1 and not _has_work(side, ALONE_MS):
             return max(due, ALONE_MS // node.settings.heartbeat_interval)
-        if heard := [heard for peer, heard in self._last_frame_at.items() if peer not in self._silent]:
+        if heard := [heard for peer, heard in self._heard_at.items() if peer not in self._silent]:
             due = min(due, min(heard) + self._patience_ticks() + 1 - self._ticks)  # those that rest are to wake in time
         return max(1, due)
 
@@ -345,7 +345,7 @@ class Resting:
             timer.cancel()
         ticks = self._ticks - self._rest_began_at.pop(side.shard.group, self._ticks)
         raft = side.shard.raft
-        if raft.rests and raft.leader_id in self._last_frame_at:
+        if raft.rests and raft.leader_id in self._heard_at:
             # A follower tells its leader that it wakes, and that one answers. Where it does not tell (`silent_ticks`),
             # the node is silent already, or has just opened a link and is about to speak.
             self._expect_soon(raft.leader_id)
@@ -356,15 +356,19 @@ class Resting:
 
     def on_frame(self, peer: NodeId) -> None:
         """Something has come from a node."""
-        self._last_frame_at[peer] = self._ticks
+        self._heard_at[peer] = self._ticks
         if peer not in self._present:
             self._present.add(peer)
             self._silent.discard(peer)
             self._wake_leaders_of(peer)
 
+    def on_bytes(self, peer: NodeId) -> None:
+        """A part of a large frame has come from a node. Its beats wait behind that."""
+        self._heard_at[peer] = self._ticks
+
     def on_link_opened(self, peer: NodeId) -> None:
         """A link to a node, or from it, is new: it may have been started anew."""
-        self._last_frame_at[peer] = self._ticks
+        self._heard_at[peer] = self._ticks
         self._wake_followers_of(peer, 1)
         self._wake_leaders_of(peer)
 
@@ -377,12 +381,12 @@ class Resting:
     def _expect_soon(self, peer: NodeId) -> None:
         """Take a node for silent unless it is heard within an election's time, and do not wait for two beats."""
         as_if_heard_at = self._ticks + self._election_ticks() - self._patience_ticks() - 1
-        self._last_frame_at[peer] = min(as_if_heard_at, self._last_frame_at.get(peer, as_if_heard_at))
+        self._heard_at[peer] = min(as_if_heard_at, self._heard_at.get(peer, as_if_heard_at))
 
     def _listen(self) -> None:
         """Wake the shards of a node that is silent, and not excused. Each member then waits for a random time, as if it
         had heard its leader until an election's time ago."""
-        for peer, heard in self._last_frame_at.items():
+        for peer, heard in self._heard_at.items():
             if self._ticks - heard <= self._patience_ticks() or peer in self._silent:
                 continue
             if not self._node.liveness.excuses(peer):

@@ -286,8 +286,8 @@ class RaftNode:
         return self.leader is not None and isinstance(message, HeartbeatReply) and self.leader.is_late(message)
 
     def wake(self, now_ms: int, ticks: int, silent_ticks: int = 0) -> None:
-        """Rest no more, after so many ticks that this member has not counted. A follower tells its leader and holds on
-        to it, unless nothing has come from there for `silent_ticks`."""
+        """Rest no more, after so many ticks that this member has not counted. A follower tells its leader, which may
+        only be slow to be heard. It holds on to it, unless nothing has come from there for `silent_ticks`."""
         if not self.rests:
             return
         self.rests = False
@@ -296,8 +296,9 @@ class RaftNode:
             self.leader.wake(now_ms)
             return
         self._elapsed_ticks = silent_ticks
-        if self.leader_id != NO_NODE and not silent_ticks:
-            self._promise.held_ticks, self._put_off = self._config.election_ticks, None
+        if self.leader_id != NO_NODE:
+            if not silent_ticks:
+                self._promise.held_ticks, self._put_off = self._config.election_ticks, None
             self._answer(HeartbeatReply(self._config.id, self.leader_id, self.term, 0))
 
     def miss_leader(self, silent_ticks: int) -> None:

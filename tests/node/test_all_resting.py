@@ -213,3 +213,14 @@ def test_a_watch_outlasts_a_rest(fleet: Fleet) -> None:
         live(fleet, ALL_REST)
         assert all_rest(fleet)
         assert say(fleet, client, "EXEC") == [[1]]
+
+
+def test_a_leader_that_is_heard_again_just_in_time_learns_that_its_followers_are_awake(fleet: Fleet) -> None:
+    """Else it would go on resting, and they would elect another one."""
+    term = fleet[1].node.shard.raft.term
+    fleet.cuts |= {(NodeId(1), NodeId(2)), (NodeId(1), NodeId(3))}
+    while fleet[2].node.rests:
+        fleet.pass_time(RAFT_TICK_MS)
+    assert not fleet[1].node.rests
+    assert not fleet[1].node.config.raft.rests
+    assert fleet[1].node.shard.raft.term == term

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from redraft.ids import CONFIG_GROUP
 from redraft.raft.status import Role
 from sim.asking import Asking
 from sim.clocks import SimClock
@@ -285,3 +286,22 @@ def test_idle_nodes_come_to_beat_in_step(rests: bool) -> None:
             found += [group.cluster.events.now_ns] * (door._beaten_at != at)
     assert all(4 <= len(found) <= 5 for found in beats_ns)
     assert all(min(abs(beats_ns[0][1] - each) for each in found) <= (60 if rests else 160) * MS for found in beats_ns)
+
+
+def test_a_value_that_is_on_its_way_costs_no_other_group_the_lead() -> None:
+    """The config group has nothing to do with it, and its followers get no whole frame for four seconds."""
+    group = Group(max_uncommitted_bytes=1 << 20)
+    group.cluster.run(10 * SECOND)
+    leader = group.cluster.leader(CONFIG_GROUP)
+    assert leader is not None
+    if leader is not group.leader:
+        group.ask(group.leader, "REDRAFT", "TRANSFER", leader.id)
+        group.cluster.run(10 * SECOND)
+    terms = [raft.term for _, raft in leader.rafts()]
+    group.cluster.network.byte_ns = 40_000
+    group.ask(leader, "SET", "large", "x" * 100_000)
+    for _ in range(100):
+        group.cluster.run(100 * MS)
+        assert not any(machine.node.resting._silent for machine in group.cluster.machines.values())
+    assert {*group.replies} == {b"OK"}
+    assert [raft.term for _, raft in leader.rafts()] == terms
