@@ -18,6 +18,8 @@ SECRET = "only the nodes know"
 PATIENCE_SECONDS = 120
 LOOK_SECONDS = 0.04
 """Between two looks; each takes the nodes some of the time that they need to get there."""
+APART_MS = 25
+"""The clocks of two shards differ by less: mostly by under a millisecond."""
 
 
 class RealCluster:
@@ -147,10 +149,10 @@ def digest(cluster: RealCluster, node: int) -> object:
 
 
 def now_ms(client: redis.Redis) -> int:
-    """The time of the state, after which the next write comes."""
+    """A time of the state between the last write and the next one, in whichever shard these are."""
     seconds, microseconds = client.time()
     before = int(seconds * 1000 + microseconds // 1000)
     while True:
         seconds, microseconds = client.time()
-        if seconds * 1000 + microseconds // 1000 > before + 1:
-            return before + 1
+        if seconds * 1000 + microseconds // 1000 > before + 2 * APART_MS:
+            return before + APART_MS
