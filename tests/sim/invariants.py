@@ -314,7 +314,7 @@ class Invariants:
                 facts.leading.pop(machine.number, None)
         if len(facts.leading) > 1:
             self._compare_leases(group)
-        if raft.rests and machine.side(group).rests:
+        if _rests(machine, group):
             self._require_all_there(machine, group, raft)
 
     def _require_all_there(self, machine: Machine, group: GroupId, raft: RaftNode) -> None:
@@ -322,7 +322,7 @@ class Invariants:
         is back that was absent.)"""
         leading = self._cluster.machine_of(raft.leader_id)
         leader = dict(leading.rafts()).get(group) if leading is not None and leading.up else None
-        if leading is None or leader is None or not leading.side(group).rests:
+        if leading is None or leader is None or not _rests(leading, group):
             return
         if leader.term == raft.term and leader.conf.has(machine.id) and not leading.node.resting.is_absent(machine.id):
             ends = [(each.commit_index, each.last_index) for each in (raft, leader)]
@@ -530,3 +530,10 @@ def _has(machine: Machine, group: GroupId, entry: Entry) -> bool:
         return True
     had = machine.buried or (machine.forgotten if machine.forgets() else {})
     return group in had and has_entry(had[group], entry)
+
+
+def _rests(machine: Machine, group: GroupId) -> bool:
+    """Whether a group rests at a machine, and has not only announced that. The config group has no side."""
+    if group == CONFIG_GROUP:
+        return machine.node.config.raft.rests
+    return machine.side(group).rests and machine.side(group).shard.raft.rests
