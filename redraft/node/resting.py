@@ -190,7 +190,7 @@ class Resting:
         self._expiry_timers: dict[int, Timer] = {}
         """For each resting shard with expiring keys, the timer that wakes it."""
         self._heard_at: dict[NodeId, int] = {}
-        """The tick in which something came last from each node."""
+        """The tick in which something came last from each node; an earlier one if it is expected soon."""
         self._silent: set[NodeId] = set()
         self._present: set[NodeId] = set()
         """The nodes from which something has come since they last fell silent or lost a link."""
@@ -238,7 +238,7 @@ class Resting:
         if side.rests:
             silent_ticks = self._ticks - self._heard_at.get(raft.leader_id, self._ticks)
             side.reads.on_alive(silent_ticks * self._node.settings.heartbeat_interval)
-        elif not raft.is_alone:
+        elif raft.rests or not raft.is_alone:  # one that has announced a rest may be alone since
             self._look_at(side, self.first_patience_ticks, is_full)
 
     def _look_at_config(self) -> None:
@@ -346,9 +346,7 @@ class Resting:
         ticks = self._ticks - self._rest_began_at.pop(side.shard.group, self._ticks)
         raft = side.shard.raft
         if raft.rests and raft.leader_id in self._heard_at:
-            # A follower tells its leader that it wakes, and that one answers. Where it does not tell (`silent_ticks`),
-            # the node is silent already, or has just opened a link and is about to speak.
-            self._expect_soon(raft.leader_id)
+            self._expect_soon(raft.leader_id)  # a follower tells its leader that it wakes, and that one answers
         raft.wake(self._node.monotonic_ms(), ticks, silent_ticks)
         side.reads.on_alive(silent_ticks * self._node.settings.heartbeat_interval)
 

@@ -10,6 +10,7 @@ from node.test_raft_clock import MS, SECOND, leaderless_ms, live
 from redraft.ids import NodeId
 from redraft.levels import ALL_RESTING
 from redraft.node.resting import FIRST_IDLE_TICKS, IDLE_TICKS
+from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import WorldOfFour, know_each_other, place_of
 
@@ -224,3 +225,20 @@ def test_a_leader_that_is_heard_again_just_in_time_learns_that_its_followers_are
     assert not fleet[1].node.rests
     assert not fleet[1].node.config.raft.rests
     assert fleet[1].node.shard.raft.term == term
+
+
+def test_a_leader_that_becomes_the_only_voter_as_it_begins_to_rest_wakes() -> None:
+    """Else it would send its learners nothing, for ever."""
+    fleet = Fleet(2)
+    fleet.elect()
+    know_each_other(fleet)
+    node = fleet[1].node
+    raft = node.shard.raft
+    while not raft.rests:
+        fleet.pass_time(RAFT_TICK_MS)
+    assert not node.rests
+    raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(2)),)))
+    fleet.settle()
+    assert raft.is_alone
+    fleet.pass_time(RAFT_TICK_MS)
+    assert not raft.rests
