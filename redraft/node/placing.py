@@ -438,7 +438,12 @@ class Placing:
 
     def _tell_who_left(self, side: Side, record: ShardRecord) -> None:
         """The shard's leader reports which nodes have left its group. Another replica may be behind, and an empty one
-        would report the nodes that hold all the data."""
+        would report the nodes that hold all the data.
+
+        Before that, the shard's log must have the version of the table that takes them out. A node may be given a shard
+        and lose it again before any member has changed. A later leader that knows only of the first would make it a
+        voter, which then lets go of what it has acknowledged.
+        """
         node = self._node
         applied, newest = side.shard.applied.conf, side.shard.raft.conf
         if side.shard.raft.leader is None or applied.outgoing or newest.outgoing:
@@ -447,10 +452,21 @@ class Placing:
             is_told = leaving not in record.replicas and leaving not in record.leaving
             if is_told or leaving in {*applied.members(), *newest.members()}:
                 continue
-            if side.serves:
-                node.changes.ask(Left(side.shard.group, leaving, record.placed), self._log_refusal)
-            else:
+            if not side.serves:
                 side.stir()  # a shard that rests does not know whether it serves
+            elif side.shard.applied.table_version < record.placed:
+                self._record_table_version(side)
+            else:
+                node.changes.ask(Left(side.shard.group, leaving, record.placed), self._log_refusal)
+
+    def _record_table_version(self, side: Side) -> None:
+        """Put the table's version into the log of a shard that is led here, by a change that changes no member."""
+        raft = side.shard.raft
+        stays = MemberChange(ChangeKind.ADD_VOTER, raft.conf.voters[0])
+        try:
+            raft.change_members(ConfChange((stays,), self.table_version(side)))
+        except RaftError as error:
+            log.debug("the table's version is not recorded for now: %s", error)
 
     def _place_group(
         self, side: Side, raft: RaftNode, wanted: tuple[NodeId, ...], leaving: dict[NodeId, NodeId]

@@ -19,7 +19,7 @@ from redraft.node.peers import Frame, Request, decode_frame
 from redraft.node.placing import TELL_AGAIN_TICKS
 from redraft.node.standing import Remembered
 from redraft.node.switch import LEADERS_MS
-from redraft.raft.messages import EntryKind
+from redraft.raft.messages import ConfState, EntryKind
 from redraft.shard.entry import pack
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
@@ -454,6 +454,30 @@ def test_a_node_whose_table_is_old_keeps_a_shard_that_it_was_given_again(fleet: 
     run(fleet, 1000)
     assert say(fleet, world.connect(), "DBSIZE") == [len(KEYS)]
     assert holders(fleet, 0) == [1, 4]
+
+
+def test_a_leader_whose_table_is_old_adds_no_node_that_is_said_to_have_left(fleet: Fleet) -> None:
+    """The third node is given a shard and loses it again before the leader has taken a step, so no member changes. The
+    next leader knows only that it was given the shard. It would make a voter of a node that is about to let go."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    run(fleet, 20 * RAFT_TICK_MS)
+    first, behind = fleet[1].node, fleet[2].node
+    side = first.sides[0]
+    with mock.patch.object(first.placing, "_place"):
+        first.changes.ask(Place(FIRST_SHARD_GROUP, (NodeId(2), NodeId(3))), lambda _: None)
+        run(fleet, 2 * RAFT_TICK_MS)
+    with deaf(behind.config.raft), mock.patch.object(fleet[3].node.placing, "_let_go"):
+        first.changes.ask(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(2))), lambda _: None)
+        fleet.settle()
+        run(fleet, 40 * RAFT_TICK_MS)
+        assert first.config.table.shards[FIRST_SHARD_GROUP].left == (3,)
+        side.leadership.hand_over(side.shard.raft, behind.id)
+        side.stir()
+        run(fleet, 40 * RAFT_TICK_MS)
+        assert behind.sides[0].shard.raft.leader is not None
+        assert behind.config.table.shards[FIRST_SHARD_GROUP].replicas == (2, 3)
+        assert behind.sides[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2)))
 
 
 def test_what_a_node_acknowledges_is_of_its_process_also_where_that_had_nothing_of_the_shard_before(
