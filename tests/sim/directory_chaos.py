@@ -113,6 +113,8 @@ class DirectoryChaos:
             return False  # what it has sent may still be on its way: then it has no place that a copy could not take
         if cluster.events.now_ns < cluster.network.huge_until_ns + 2 * SECOND:
             return False  # its echoes may wait behind a huge value
+        if machine.held_up_ns() > SECOND // 4:
+            return False  # a lull does not take that back, and the copy may take the place of a node that is silent
         twin = cluster.copy(machine)
         self.copied = machine
         cluster.on_leader = cluster.on_vote = None

@@ -193,6 +193,8 @@ class Machine:
         """One of the next steps will take so long."""
         self.slow_ns = 0
         """The next command takes so long."""
+        self._step_ends_ns = 0
+        """When the last step that took time is over."""
         self.command_ns = 0
         """How long every chunk of commands takes at most."""
         self.with_long_scripts: list[Shard] = []
@@ -220,6 +222,10 @@ class Machine:
     def running(self) -> bool:
         """Whether its process does anything."""
         return self.up and not self.paused
+
+    def held_up_ns(self) -> int:
+        """For how long a step that has begun, and those that are planned to be slow, will hold its process up."""
+        return max(0, self._step_ends_ns - self.events.now_ns) + self.slow_ns + self.next_stall_ns
 
     def works(self) -> None:
         """The node executes something: that takes time."""
@@ -540,7 +546,7 @@ class Machine:
             self.next_stall_ns = 0
         if not spent_ns:
             return False
-        self._next = step
+        self._next, self._step_ends_ns = step, self.events.now_ns + spent_ns
         self.events.after(spent_ns, self._proceed, self.life)
         return True
 
@@ -549,7 +555,7 @@ class Machine:
         spent_ns = self.clock.take_spent()
         if spent_ns and self.up and not self._in_tick:
             self._in_tick = True
-            self._next = self._idle
+            self._next, self._step_ends_ns = self._idle, self.events.now_ns + spent_ns
             self.events.after(spent_ns, self._proceed, self.life)
 
     def _idle(self) -> None:

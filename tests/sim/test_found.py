@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from random import Random
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -11,6 +13,7 @@ from redraft.cluster.config_group import Proposal
 from redraft.ids import NodeId
 from redraft.node.flusher import Phase
 from sim.asking import Asking
+from sim.chaos import Chaos
 from sim.clients import Clients
 from sim.cluster import Cluster
 from sim.dials import address_of
@@ -320,3 +323,22 @@ def test_a_node_that_comes_back_is_dialled_where_it_says_though_the_table_has_it
     cluster.settle(20 * SECOND)
     cluster.run(SECOND)
     assert leader.node.config.table.nodes[away.id] == record
+
+
+@pytest.mark.parametrize("has_begun", [False, True])
+def test_no_copy_is_started_beside_a_node_that_is_held_up_for_seconds(has_begun: bool) -> None:
+    """The copy would take its place, as it may, while the invariants look at the original's disk (seed 458891)."""
+    shell = Shell()
+    shell.line("until leader")
+    shell.line("run 2000")
+    cluster = shell.cluster
+    chaos = Chaos(cluster, Clients(cluster, 0, SECOND), Random(1))
+    machines = cluster.up()
+    for machine in machines:
+        machine.slow_ns = 5 * SECOND
+    if has_begun:
+        ask(cluster, machines[0], "SET", "k", "v")
+        cluster.run(SECOND)
+        machines = [machine for machine in machines if not machine.slow_ns]
+    with mock.patch.object(chaos, "_some", return_value=machines[0]):
+        assert not chaos._start_copy(lambda _: None)
