@@ -41,7 +41,7 @@ from redraft.ids import NO_NODE, GroupId, NodeId, Term, group_name
 from redraft.levels import FIRST, REPLICAS
 from redraft.node.rota import Rota
 from redraft.raft.errors import RaftError
-from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
+from redraft.raft.membership import ChangeKind, ConfChange, MemberChange, changed
 from redraft.raft.messages import ConfState
 from redraft.raft.progress import ProgressState
 
@@ -516,10 +516,20 @@ class Placing:
         """The table version that a membership change carries."""
         return b"%d" % max(self._node.config.table.version, side.shard.applied.table_version)
 
+    def _goes_alone_unheard(self, raft: RaftNode, step: ConfChange) -> bool:
+        """Whether a step makes this node the only voter while it has no lease. It would commit that step by itself,
+        though a copy of its directory may have taken its place and elected another leader (`node.door`)."""
+        after = changed(raft.conf, step)
+        goes_alone = len(raft.conf.voters) > 1 and after.voters == (raft.id,) and not after.outgoing
+        return goes_alone and self._node.clock.monotonic_ns() >= raft.lease_until_ms * 1_000_000
+
     def _change_group(self, side: Side, raft: RaftNode, step: ConfChange | HandOver | None) -> None:
         try:
             if isinstance(step, HandOver):
                 side.leadership.hand_over(raft, step.to)
+            elif step is not None and self._goes_alone_unheard(raft, step):
+                raft.on_asked()  # a leader that rests has no lease
+                self.look_soon()
             elif step is not None:
                 raft.change_members(structs.replace(step, context=self.table_version(side)))
                 group = self._node.config.group if raft is self._node.config.raft else side.shard.group

@@ -480,6 +480,27 @@ def test_a_leader_whose_table_is_old_adds_no_node_that_is_said_to_have_left(flee
         assert behind.sides[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2)))
 
 
+def test_a_leader_that_was_held_up_does_not_make_itself_the_only_voter_unheard(fleet: Fleet) -> None:
+    """A copy of its directory may have taken its place meanwhile, and have elected a leader with the other voter."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    run(fleet, 20 * RAFT_TICK_MS)
+    node = fleet[1].node
+    raft = node.sides[0].shard.raft
+    with mock.patch.object(node.placing, "_place"):
+        node.changes.ask(Place(FIRST_SHARD_GROUP, (NodeId(1),)), lambda _: None)
+        run(fleet, 2 * RAFT_TICK_MS)
+    fleet.cut(1)
+    fleet.pass_time(3000, paused=(1,))
+    assert raft.leader is not None
+    node.placing.look_soon()
+    run(fleet, 3000)
+    assert raft.conf.voters == (1, 2)
+    fleet.heal()
+    run(fleet, 10_000)
+    assert raft.conf == ConfState(voters=(NodeId(1),))
+
+
 def test_what_a_node_acknowledges_is_of_its_process_also_where_that_had_nothing_of_the_shard_before(
     fleet: Fleet,
 ) -> None:
