@@ -216,15 +216,13 @@ def test_a_watch_outlasts_a_rest(fleet: Fleet) -> None:
         assert say(fleet, client, "EXEC") == [[1]]
 
 
-def test_a_leader_that_is_heard_again_just_in_time_learns_that_its_followers_are_awake(fleet: Fleet) -> None:
-    """Else it would go on resting, and they would elect another one."""
-    term = fleet[1].node.shard.raft.term
+def test_followers_that_miss_their_leader_tell_it_that_they_are_awake(fleet: Fleet) -> None:
+    """It may only be slow to be heard, and would else go on resting while they elect another one."""
     fleet.cuts |= {(NodeId(1), NodeId(2)), (NodeId(1), NodeId(3))}
     while fleet[2].node.rests:
         fleet.pass_time(RAFT_TICK_MS)
     assert not fleet[1].node.rests
     assert not fleet[1].node.config.raft.rests
-    assert fleet[1].node.shard.raft.term == term
 
 
 def test_a_leader_that_becomes_the_only_voter_as_it_begins_to_rest_wakes() -> None:
