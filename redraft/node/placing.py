@@ -452,8 +452,9 @@ class Placing:
             is_told = leaving not in record.replicas and leaving not in record.leaving
             if is_told or leaving in {*applied.members(), *newest.members()}:
                 continue
-            if not side.serves:
+            if not (side.serves or self._is_answered(side.shard.raft)):
                 side.stir()  # a shard that rests does not know whether it serves
+                self.look_soon()
             elif side.shard.applied.table_version < record.placed:
                 self._record_table_version(side)
             else:
@@ -516,19 +517,25 @@ class Placing:
         """The table version that a membership change carries."""
         return b"%d" % max(self._node.config.table.version, side.shard.applied.table_version)
 
+    def _is_answered(self, raft: RaftNode) -> bool:
+        """Whether this node leads a group, and a majority has answered it lately. To wait for a lease instead would be
+        to wait for ever where `max-clock-drift` leaves none."""
+        now_ms = self._node.clock.monotonic_ns() // 1_000_000
+        return raft.leader is not None and raft.leader.was_answered_lately(now_ms)
+
     def _goes_alone_unheard(self, raft: RaftNode, step: ConfChange) -> bool:
-        """Whether a step makes this node the only voter while it has no lease. It would commit that step by itself,
-        though a copy of its directory may have taken its place and elected another leader (`node.door`)."""
+        """Whether a step makes this node the only voter while the other one does not answer. It would commit that step
+        by itself, though a copy of its directory may have taken its place and elected another leader (`node.door`)."""
         after = changed(raft.conf, step)
         goes_alone = len(raft.conf.voters) > 1 and after.voters == (raft.id,) and not after.outgoing
-        return goes_alone and self._node.clock.monotonic_ns() >= raft.lease_until_ms * 1_000_000
+        return goes_alone and not self._is_answered(raft)
 
     def _change_group(self, side: Side, raft: RaftNode, step: ConfChange | HandOver | None) -> None:
         try:
             if isinstance(step, HandOver):
                 side.leadership.hand_over(raft, step.to)
             elif step is not None and self._goes_alone_unheard(raft, step):
-                raft.on_asked()  # a leader that rests has no lease
+                raft.on_asked()  # nobody answers a leader that rests
                 self.look_soon()
             elif step is not None:
                 raft.change_members(structs.replace(step, context=self.table_version(side)))

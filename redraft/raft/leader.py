@@ -523,6 +523,12 @@ class Leader:
         """Whether nobody else can lead at `now_ms`, and everything that was acknowledged is committed here."""
         return now_ms < self.lease_until_ms
 
+    def was_answered_lately(self, now_ms: int) -> bool:
+        """Whether a majority has answered a round that began less than an election timeout ago. That is no promise, so
+        no read may rely on it; but it holds also where the settings allow no lease."""
+        began_ms = self._rounds.began_ms(quorum.reached(self._conf, self._answered_round))
+        return began_ms >= 0 and now_ms < began_ms + self._config.election_ticks * self._config.tick_ms
+
     def _begin_round_for(self, contexts: Iterable[int], now_ms: int = -1) -> None:
         self._rounds.wait_for_next(contexts, self._log.committed)
         # A round whose beginning is not known gives no lease.

@@ -298,3 +298,16 @@ def test_a_node_that_was_held_up_hears_at_once_that_a_new_one_was_taken_in_and_o
     fleet.down.clear()
     fleet.pass_time(1000, paused=(3,))
     assert str(joining.replies()[0]).startswith("ERR this node was taken out")
+
+
+@pytest.mark.parametrize("size", [2, 3])
+@pytest.mark.parametrize("times", ["max-clock-drift 500", "election-timeout 200"])
+def test_a_node_is_removed_where_leases_are_short_or_none(size: int, times: str) -> None:
+    """A drift as large as the election timeout is allowed, and gives no lease. A short one ends before each tick."""
+    fleet = Fleet(size)
+    fleet.elect()
+    for world in fleet.worlds.values():
+        assert say(fleet, world.connect(), f"CONFIG SET {times}") == b"OK"
+    fleet.pass_time(1000)
+    assert say(fleet, fleet[1].connect(), f"REDRAFT REMOVE {size}", wait_ms=5000) == b"OK"
+    assert nodes_known_to(fleet, 1) == [*range(1, size)]
