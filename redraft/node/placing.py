@@ -137,6 +137,8 @@ class Placing:
         """Nodes with a link to here that are no longer in the cluster, and the tick in which that was found."""
         self._departing: list[NodeId] = []
         """Nodes that leave the cluster or have left it, and may be out of shards for which `_leavers` lacks them."""
+        self._leaving_since: dict[NodeId, int] = {}
+        """For each node that leaves the cluster, the version of the table in which this one first found that."""
         self._is_announcing = False
         """Whether an update of this node's record in the table is proposed and not decided yet."""
         self._letting_go: set[GroupId] = set()
@@ -404,6 +406,7 @@ class Placing:
         table = node.config.table
         sides = node.awake if self._placed_version == table.version else node.sides
         self._placed_version = table.version
+        self._leaving_since = {each: self._leaving_since.get(each, table.version) for each in table.leaving()}
         for side in sides:
             record = table.shards.get(side.shard.group)
             if record is not None and not self._is_in_line(side.shard.raft, record):
@@ -442,7 +445,8 @@ class Placing:
 
         Before that, the shard's log must have the version of the table that takes them out. A node may be given a shard
         and lose it again before any member has changed. A later leader that knows only of the first would make it a
-        voter, which then lets go of what it has acknowledged.
+        voter, which then lets go of what it has acknowledged. Where each node holds every shard, the same goes for a
+        node that joins and leaves at once, and stops.
         """
         node = self._node
         applied, newest = side.shard.applied.conf, side.shard.raft.conf
@@ -452,10 +456,11 @@ class Placing:
             is_told = leaving not in record.replicas and leaving not in record.leaving
             if is_told or leaving in {*applied.members(), *newest.members()}:
                 continue
+            taken_out_at = record.placed if record.leaving else self._leaving_since[leaving]
             if not (side.serves or self._is_answered(side.shard.raft)):
                 side.stir()  # a shard that rests does not know whether it serves
                 self.look_soon()
-            elif side.shard.applied.table_version < record.placed:
+            elif side.shard.applied.table_version < taken_out_at:
                 self._record_table_version(side)
             else:
                 node.changes.ask(Left(side.shard.group, leaving, record.placed), self._log_refusal)

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
 import pytest
 from msgspec import structs
 
-from redraft.cluster.changes import Admit
+from redraft.cluster.changes import Admit, Retire
 from redraft.ids import NodeId
 from redraft.levels import NEWEST
 from redraft.node.families.all import TABLE
 from redraft.node.peer_greeting import join_proof
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import ConfState
-from support.fleet import Fleet
+from support.fleet import Fleet, deaf
 from support.world import Client, World
 
 
@@ -311,3 +313,24 @@ def test_a_node_is_removed_where_leases_are_short_or_none(size: int, times: str)
     fleet.pass_time(1000)
     assert say(fleet, fleet[1].connect(), f"REDRAFT REMOVE {size}", wait_ms=5000) == b"OK"
     assert nodes_known_to(fleet, 1) == [*range(1, size)]
+
+
+def test_a_leader_whose_table_is_old_makes_no_voter_of_a_node_that_was_removed(fleet: Fleet) -> None:
+    """The fourth node joins and leaves before the shard's leader has taken a step, so no member changes. The next
+    leader knows only that it has joined."""
+    first, behind, fourth = fleet[1].node, fleet[2].node, NodeId(4)
+    with mock.patch.object(first.placing, "_place"):
+        first.changes.ask(Admit("10.0.0.4:7000", "fourth", first.config.table.level), lambda _: None)
+        fleet.settle()
+        fleet.add(fourth)
+        fleet.pass_time(100)
+    with deaf(behind.config.raft):
+        first.changes.ask(Retire(fourth), lambda _: None)
+        fleet.settle()
+        fleet.pass_time(2000)
+        assert nodes_known_to(fleet, 1) == [1, 2, 3]
+        first.leadership.hand_over(first.shard.raft, behind.id)
+        fleet.pass_time(2000)
+        assert behind.shard.raft.leader is not None
+        assert nodes_known_to(fleet, 2) == [1, 2, 3, 4]
+        assert behind.shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))

@@ -26,6 +26,7 @@ class Fleet:
         self, size: int = 3, outgoing: tuple[int, ...] = (), world: type[World] = World, **settings: object
     ) -> None:
         conf = ConfState(voters=tuple(NodeId(n) for n in range(1, size + 1)), outgoing=tuple(map(NodeId, outgoing)))
+        self._start = SnapshotMeta(conf=conf)
         self.worlds: dict[NodeId, World] = {}
         for node in conf.voters:
             self.worlds[node] = world(seed=node, node_id=node, start=SnapshotMeta(conf=conf), **settings)
@@ -50,6 +51,12 @@ class Fleet:
         for to in self.worlds:
             if to != sender and to not in self.down and (sender, to) not in self.cuts:
                 self.worlds[sender].node.on_link_opened(to)
+
+    def add(self, node: NodeId) -> None:
+        """A node that is no founder is started, with one shard, and has links to all."""
+        self.worlds[node] = World(seed=node, node_id=node, start=self._start)
+        self.down.add(node)
+        self.start(node)
 
     # Rounds.
 
