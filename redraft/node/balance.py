@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from redraft.ids import GroupId, NodeId
     from redraft.node.clocks import Clocks
     from redraft.node.leadership import Leadership
+    from redraft.node.wall_clocks import WallClocks
     from redraft.shard.shard import Shard
 
 log = logging.getLogger("redraft.cluster")
@@ -59,6 +60,7 @@ class Host(Protocol):
 
     clock: Clock
     config: ConfigGroup
+    wall_clocks: WallClocks
 
     @property
     def awake(self) -> Sequence[Side]: ...
@@ -111,7 +113,7 @@ class Balance:
         """Hand a shard that this node leads over to its home, if the home is up to date and its clock is right."""
         raft = side.shard.raft
         home = self.homes().get(side.shard.group, raft.id)
-        if home == raft.id or side.clocks.is_off(home):
+        if home == raft.id or self._node.wall_clocks.is_off(home):
             return
         if not any(heir == home and match >= raft.commit_index for match, heir in side.leadership.heirs(raft)):
             return

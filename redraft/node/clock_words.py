@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Annotated
 
 import msgspec
-from msgspec import structs
 
 from redraft.ids import FIRST_SHARD_GROUP, GroupId
 
@@ -36,20 +35,17 @@ class ClockWord(msgspec.Struct, frozen=True, array_like=True):
     """The state's time and epoch of each further shard."""
 
 
-class ShardWords(dict[GroupId, ClockWord]):
-    """A word taken apart: for each shard the same word, with the time and the epoch of that shard's state."""
+ShardWord = ClockWord | StateWord
+"""What tells the time and the epoch of one shard's state."""
+
+
+class ShardWords(dict[GroupId, ShardWord]):
+    """A word taken apart by shards."""
 
     def __init__(self, word: ClockWord) -> None:
+        super().__init__({state.group: state for state in word.states})
         self[FIRST_SHARD_GROUP] = word
-        for state in word.states:
-            self.setdefault(state.group, structs.replace(word, state_ms=state.state_ms, epoch=state.epoch))
 
-    def __missing__(self, group: GroupId) -> ClockWord:
+    def __missing__(self, group: GroupId) -> ShardWord:
         """The sender has told nothing of a shard that rests there."""
-        return structs.replace(self[FIRST_SHARD_GROUP], state_ms=0, epoch=0)
-
-
-def combine_words(words: list[tuple[GroupId, ClockWord]]) -> ClockWord:
-    """One word for several shards, of which the first shard comes first. `ShardWords` takes it apart again."""
-    states = [StateWord(group, word.state_ms, word.epoch) for group, word in words[1:]]
-    return structs.replace(words[0][1], states=states)
+        return StateWord(group, 0, 0)

@@ -1,13 +1,4 @@
-"""The wall clocks of the cluster's nodes, as one node knows them; and the state's time, which follows them.
-
-Each node tells every other a few times a second what its clocks show (`ClockWord`): the wall clock, the monotonic one,
-and what it takes the state's time to be. A node estimates another's monotonic clock from the least delayed of its
-recent reports (`FollowedClock`). It adds the distance between the two clocks in the newest report to get the wall
-clock, so a jump is known at once. The clocks of a node that was not heard for a while do not count.
-
-The majority's time is a span: a majority of voters show its beginning or later, and a majority its end or earlier.
-Where all are known and their number is odd, both ends are the median. With fewer clocks known than a majority has,
-there is no span; with two that differ, nobody can tell which is right, and any time between them is accepted.
+"""The time of one shard's state, which follows the span in which a majority's wall clocks lie (`wall_clocks`).
 
 The state's time (`shard.state_clock`) goes on from leader to leader. The leader slews it towards that span.
 It is *set*, a leap forward, in these cases only:
@@ -29,9 +20,9 @@ That is rare (the clocks of most nodes were wrong and set at once); it is told i
 `state_clock_offset_ms`, and stopping all nodes and starting them again ends it if the state's time is behind. A leap
 while the cluster runs would falsify every time to live, which is worse.
 
-A node whose wall clock is outside that span by more than a second, for two seconds, says so, and does not lead while
-another can: it hands over to a voter that is up to date and whose clock is right, and stands for election later than
-others do. That its clock is wrong harms nobody while it leads; but it may be the last one whose clock is known.
+A node whose wall clock is wrong does not lead while another can: it hands over to a voter that is up to date and whose
+clock is right, and stands for election later than others do. That its clock is wrong harms nobody while it leads; but
+it may be the last one whose clock is known.
 
 What this leaves out: reading the state's time (`Node.state_ms` is this tick's).
 """
@@ -39,38 +30,26 @@ What this leaves out: reading the state's time (`Node.state_ms` is this tick's).
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Protocol
 
-from redraft.ids import GroupId, NodeId
-from redraft.node.clock_words import ClockWord
+from redraft.ids import NodeId
+from redraft.node.clock_words import ClockWord, ShardWord, StateWord
+from redraft.node.wall_clocks import RIGHT_MS, WRONG_MS, Span, WallClocks
 from redraft.raft.errors import RaftError
-from redraft.shard.state_clock import MS, FollowedClock, StateClock
+from redraft.shard.state_clock import MS, StateClock
 
 if TYPE_CHECKING:
     from redraft.clock import Clock
     from redraft.node.peers import Peers
     from redraft.raft.member import RaftNode
-    from redraft.settings import Settings
     from redraft.shard.shard import Shard
 
 log = logging.getLogger("redraft.node")
 
-WRONG_MS = 1000
-"""A wall clock that is further off than this is wrong."""
-RIGHT_MS = 500
-"""A clock that was wrong is right again when it is no further off than this."""
-STAYS_NS = 2_000_000_000
-"""How long a clock must be wrong, or right again, before anything follows from it."""
-KEPT_NS = 10_000_000_000
-"""How long a node's last word about its clocks counts, beyond four heartbeats."""
 DISAGREE_NS = 60_000_000_000
 """How long after a start of the whole cluster its time may follow the clocks forward."""
 ALONE_NS = 10_000_000_000
 """How long the clock of a node that is alone must have been ahead for its time to leap."""
-STOOD_MS = 1000
-STOOD_WORDS = 64
-"""If another node's monotonic clock is far behind in so many words in a row, it has stood still: a virtual machine was
-paused."""
 AGAIN_NS = 5_000_000_000
 """The pause after a first attempt to hand over. It doubles each time, since an attempt that fails costs writes."""
 MOST_AGAIN_NS = 32 * AGAIN_NS
@@ -86,94 +65,30 @@ class HandsOver(Protocol):
     def hands_over(self) -> bool: ...
 
 
-class KnowsVoters(Protocol):
-    """Knows the nodes of the cluster."""
-
-    def of_all(self) -> tuple[GroupId, RaftNode]: ...
-
-
 class Host(Protocol):
     """What this module needs from the node."""
 
     clock: Clock
-    loading: bool
     peers: Peers
-    settings: Settings
     shard: Shard
-
-    @property
-    def members(self) -> KnowsVoters: ...
+    wall_clocks: WallClocks
 
     @property
     def leadership(self) -> HandsOver: ...
 
 
-class Span(NamedTuple):
-    """What a majority's wall clocks say: the time is from `low_ns` to `high_ns`."""
-
-    low_ns: int
-    high_ns: int
-
-    def is_narrow(self) -> bool:
-        """Whether the clocks that are known agree."""
-        return self.high_ns - self.low_ns <= WRONG_MS * MS
-
-    def beyond_ns(self, time_ns: int) -> int:
-        """How far a time lies after the span's end; negative if it lies before its beginning."""
-        return time_ns - min(max(time_ns, self.low_ns), self.high_ns)
-
-
-class PeerClock:
-    """Another node's clocks."""
-
-    __slots__ = ("_behind", "_steady", "_wall_ahead_ns", "heard_ns", "is_wrong")
-
-    def __init__(self) -> None:
-        self._steady = FollowedClock()
-        self._behind = 0
-        """How many words in a row were far behind."""
-        self._wall_ahead_ns = 0
-        self.heard_ns = 0
-        self.is_wrong = False
-        """Whether the node itself says that its wall clock is wrong."""
-
-    def on_word(self, word: ClockWord, now_ns: int) -> None:
-        """The node has told what its clocks show."""
-        steady = self._steady
-        steady_ns = word.steady_ms * MS
-        self._behind = self._behind + 1 if steady_ns < steady.read_ns(now_ns) - STOOD_MS * MS else 0
-        if self._behind >= STOOD_WORDS:
-            steady.is_set = False
-            self._behind = 0
-        steady.on_word(steady_ns, now_ns)
-        self._wall_ahead_ns = word.wall_ms * MS - steady_ns
-        self.heard_ns = now_ns
-        self.is_wrong = word.is_wrong
-
-    def wall_ns(self, now_ns: int) -> int:
-        """What its wall clock shows now."""
-        return self._steady.read_ns(now_ns) + self._wall_ahead_ns
-
-
 class Clocks:
-    """One node's view of the cluster's clocks."""
+    """One node's view of the time of one shard's state."""
 
     def __init__(self, node: Host) -> None:
         self._node = node
-        self._peers: dict[NodeId, PeerClock] = {}
         self.state = StateClock()
         self.epoch = 0
         """The term in which the state's time was set, as this node knows it; 0 where it does not know."""
         self._by_hearsay = False
         """Whether no leader has told this node of the state's time yet, or only in words that may have been old."""
-        self.offset_ms: int = 0
-        """How much this node's wall clock is ahead of what a majority's say; 0 where that is not known."""
         self.state_offset_ms = 0
         """How far the state's time is ahead of the majority's wall clocks."""
-        self.is_wrong = False
-        """Whether this node's wall clock has been off for a while by more than a second."""
-        self._confirmed_ns = 0
-        """When a measurement last agreed with `is_wrong`."""
         self._follows_until_ns = 0
         """Until when the state's time may still follow the clocks forward, since it was set."""
         self._not_ahead_ns = 0
@@ -212,7 +127,7 @@ class Clocks:
             return
         time_ns = self.now_ns(now_ns)
         log.debug("the state's time begins at %d ms: nobody is known to have kept it", time_ns // MS)
-        span = self._span(now_ns)
+        span = self._node.wall_clocks.maybe_span(now_ns)
         self._leap(time_ns, now_ns, agreed=span is not None and span.is_narrow())
 
     def _leap(self, time_ns: int, now_ns: int, *, agreed: bool) -> None:
@@ -224,29 +139,31 @@ class Clocks:
             self._follows_until_ns = now_ns + DISAGREE_NS
 
     def _guess_ns(self, now_ns: int) -> int:
-        span = self._span(now_ns)
+        span = self._node.wall_clocks.maybe_span(now_ns)
         return self._node.clock.now_ms() * MS if span is None else span.low_ns
 
     # The clocks of other nodes.
 
-    def word(self) -> ClockWord:
-        """What this node tells of its clocks."""
-        clock = self._node.clock
-        now_ns = clock.monotonic_ns()
-        state_ms = self.now_ns(now_ns) // MS if self.state.is_set else 0
-        return ClockWord(clock.now_ms(), now_ns // MS, state_ms, self.is_wrong, self.epoch)
+    def word(self, further: list[StateWord]) -> ClockWord:
+        """What this node tells of its clocks, where this is its first shard; `further` are the words of the others."""
+        node = self._node
+        now_ns = node.clock.monotonic_ns()
+        own = self.state_word(now_ns)
+        return ClockWord(node.clock.now_ms(), now_ns // MS, own.state_ms, node.wall_clocks.is_wrong, own.epoch, further)
 
-    def on_word(self, sender: NodeId, word: ClockWord, *, is_late: bool = False) -> None:
+    def state_word(self, now_ns: int) -> StateWord:
+        """What this node tells of the state's time."""
+        return StateWord(self._node.shard.group, self.now_ns(now_ns) // MS if self.state.is_set else 0, self.epoch)
+
+    def on_word(self, word: ShardWord, *, is_late: bool = False) -> None:
         """Another node has reported its clocks. Call this before handling the rest of its frame, which may make this
         node the leader. `is_late`: the report may be old, like the first one after a partition heals, so the state's
         time must not start from it."""
-        now_ns = self._node.clock.monotonic_ns()
-        self._peers.setdefault(sender, PeerClock()).on_word(word, now_ns)
         if not is_late and (not self.state.is_set or (self._by_hearsay and word.epoch >= self.epoch)):
             self._by_hearsay = True
-            self._follow(word, now_ns)
+            self._follow(word, self._node.clock.monotonic_ns())
 
-    def on_leader_word(self, word: ClockWord, *, is_late: bool = False) -> None:
+    def on_leader_word(self, word: ShardWord, *, is_late: bool = False) -> None:
         """The leader has told of its clocks. `is_late`: the report may be old. Then the state's time does not start
         from it; and if it begins another epoch, other nodes may still correct it."""
         if is_late and not self.state.is_set:
@@ -254,7 +171,7 @@ class Clocks:
         self._by_hearsay = is_late and (self._by_hearsay or word.epoch != self.epoch)
         self._follow(word, self._node.clock.monotonic_ns())
 
-    def _follow(self, word: ClockWord, now_ns: int) -> None:
+    def _follow(self, word: ShardWord, now_ns: int) -> None:
         if not word.state_ms or self._node.shard.raft.leader is not None:
             return
         if word.epoch and word.epoch != self.epoch:  # an older version tells none
@@ -263,63 +180,18 @@ class Clocks:
         else:
             self.state.on_word(word.state_ms * MS, now_ns)
 
-    def forget(self, peer: NodeId) -> None:
-        """A node has a new link to here. It may have started anew, so what it said about its clocks counts no more."""
-        self._peers.pop(peer, None)
-
-    def _span(self, now_ns: int) -> Span | None:
-        node = self._node
-        # (Of all nodes, also where a few of them hold the shard: more clocks know better.)
-        raft = node.shard.raft if node.loading else node.members.of_all()[1]
-        voters = {*raft.conf.voters, *raft.conf.outgoing}
-        since_ns = now_ns - KEPT_NS - 4 * node.settings.heartbeat_interval * MS
-        walls = [
-            peer.wall_ns(now_ns)
-            for voter, peer in self._peers.items()
-            if voter in voters and peer.heard_ns >= since_ns
-        ]  # fmt: skip
-        if raft.id in voters:
-            walls.append(node.clock.now_ms() * MS)
-        majority = len(voters) // 2 + 1
-        if len(walls) < majority:
-            return None
-        walls.sort()
-        return Span(walls[-majority], walls[majority - 1])
-
-    def is_off(self, peer: NodeId) -> bool:
-        """Whether a node says that its wall clock is wrong."""
-        known = self._peers.get(peer)
-        return known is not None and known.is_wrong
-
     # Acting on the clocks.
 
     def tick(self) -> None:
-        """A Raft tick: look at all clocks, and tell the others of those here."""
-        node = self._node
-        now_ns = node.clock.monotonic_ns()
-        span = self._span(now_ns)
-        self._look_at_own(span, now_ns)
+        """A Raft tick: act on what the wall clocks have just shown, and tell the others of the clocks here."""
+        node, walls = self._node, self._node.wall_clocks
+        span, now_ns = walls.span, walls.ticked_ns
+        node.shard.raft.hesitates = walls.is_wrong
         if span is not None:
             self._look_at_state(span, now_ns)
-        if self.is_wrong and node.shard.raft.leader is not None and now_ns >= self._hands_over_ns:
-            self._hand_over(span, now_ns)
+        if walls.is_wrong and node.shard.raft.leader is not None and now_ns >= self._hands_over_ns:
+            self._hand_over(now_ns)
         node.peers.tell_clocks()
-
-    def _look_at_own(self, span: Span | None, now_ns: int) -> None:
-        node = self._node
-        self.offset_ms = 0 if span is None else span.beyond_ns(node.clock.now_ms() * MS) // MS
-        seems_wrong = self.is_wrong if span is None else abs(self.offset_ms) > (RIGHT_MS if self.is_wrong else WRONG_MS)
-        if seems_wrong == self.is_wrong:
-            self._confirmed_ns = now_ns
-        elif now_ns - self._confirmed_ns >= STAYS_NS:
-            self.is_wrong = node.shard.raft.hesitates = seems_wrong
-            if seems_wrong:
-                log.warning(
-                    "the wall clock of this node is %d ms %s a majority's: it does not lead while another can",
-                    abs(self.offset_ms), "ahead of" if self.offset_ms > 0 else "behind",
-                )  # fmt: skip
-            else:
-                log.warning("the wall clock of this node agrees with a majority's again")
 
     def _look_at_state(self, span: Span, now_ns: int) -> None:
         """Slew the state's time if this node leads, or step it forward if that is allowed."""
@@ -346,18 +218,11 @@ class Clocks:
                 self.state_offset_ms,
             )
 
-    def _hand_over(self, span: Span | None, now_ns: int) -> None:
+    def _hand_over(self, now_ns: int) -> None:
         """Transfer leadership to a node whose clock is right, if there is one."""
         node = self._node
         raft = node.shard.raft
-        right = [
-            (match, heir)
-            for match, heir in node.leadership.heirs(raft)
-            if span is not None
-            and (peer := self._peers.get(heir)) is not None
-            and not peer.is_wrong
-            and abs(span.beyond_ns(peer.wall_ns(now_ns))) <= RIGHT_MS * MS
-        ]
+        right = [(match, heir) for match, heir in node.leadership.heirs(raft) if node.wall_clocks.is_right(heir)]
         if not right or raft.leader is None or node.leadership.hands_over():
             return
         self._hands_over_ns = now_ns + self._again_ns

@@ -81,6 +81,7 @@ from redraft.node.spread import Spreads
 from redraft.node.stopping import Stopping
 from redraft.node.switch import Switch
 from redraft.node.turns import Turns
+from redraft.node.wall_clocks import WallClocks
 from redraft.node.watches import Watches
 from redraft.raft.config import RaftConfig
 from redraft.raft.log import LogStorage
@@ -121,6 +122,7 @@ def new_node(settings: Settings, clock: Clock, random: Random, table: CommandTab
     node.members = Members(node)
     node.resting = Resting(node)
     node.raft_clock = RaftClock(node)
+    node.wall_clocks = WallClocks(node)
     node.observer = Observer(node, node.on_mode_changed)
     make_side(node)
     node.front = node.router

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from redraft.node.memory import Memory
     from redraft.node.process_facts import ProcessFacts
     from redraft.node.slot_map import SlotMap
+    from redraft.node.wall_clocks import WallClocks
     from redraft.settings import Settings
     from redraft.shard.shard import Shard
 
@@ -40,6 +41,7 @@ class Host(Protocol):
     settings: Settings
     shard: Shard
     slot_map: SlotMap
+    wall_clocks: WallClocks
 
     @property
     def awake(self) -> Sequence[Side]: ...
@@ -63,8 +65,8 @@ def raft(node: Host) -> dict[str, Any]:
         "raft_pulses": len(node.incoming.pulses_from()),
         "raft_forgetful": int(node.memory.is_forgetful(status.id)),
         "cluster_feature_level": node.config.table.level,
-        "clock_offset_ms": node.clocks.offset_ms,
-        "clock_is_wrong": int(node.clocks.is_wrong),
+        "clock_offset_ms": node.wall_clocks.offset_ms,
+        "clock_is_wrong": int(node.wall_clocks.is_wrong),
         "state_clock_offset_ms": node.clocks.state_offset_ms,
     }
 

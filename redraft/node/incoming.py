@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from redraft.node.resting import Resting
     from redraft.node.session import Session
     from redraft.node.standing import Standing
+    from redraft.node.wall_clocks import WallClocks
     from redraft.often import Often
     from redraft.raft.member import RaftNode
     from redraft.shard.shard import Shard
@@ -100,6 +101,7 @@ class Host(Protocol):
     often: Often
     peers: Peers
     resting: Resting
+    wall_clocks: WallClocks
 
     @property
     def awake(self) -> Sequence[Side]: ...
@@ -133,8 +135,7 @@ class Incoming:
     def accept(self, session: Session, link: IncomingLink) -> None:
         """Another node has proved who it is: frames come from now on. An earlier link of it is of no use any more."""
         self.cut([link.peer])
-        for side in self._node.sides:
-            side.clocks.forget(link.peer)
+        self._node.wall_clocks.forget(link.peer)
         self._node.resting.on_link_opened(link.peer)
         session.link = self._links[link.peer] = link
         self._sessions[link.peer] = session
@@ -223,12 +224,14 @@ class Incoming:
         node, is_late = self._node, False
         if frame.is_abridged:
             frame = node.abridging.restore(frame)
-        words = None if frame.clocks is None else ShardWords(frame.clocks)
-        if words is not None:
+        words = None
+        if frame.clocks is not None:
+            words = ShardWords(frame.clocks)
+            node.wall_clocks.on_word(sender, frame.clocks)
             link = self._links.get(sender)
             is_late = link is not None and bool(link.run_id) and not link.is_fresh(node.clock.monotonic_ns())
             for side in node.awake:
-                side.clocks.on_word(sender, words[side.shard.group], is_late=is_late)
+                side.clocks.on_word(words[side.shard.group], is_late=is_late)
         node.liveness.on_frame(sender)
         node.resting.on_frame(sender)
         if node.founding.under_way:

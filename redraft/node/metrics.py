@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from redraft.node.process_facts import ProcessFacts
     from redraft.node.slot_map import SlotMap
     from redraft.node.statistics import NodeStatistics
+    from redraft.node.wall_clocks import WallClocks
     from redraft.settings import Settings
 
 SIDES_AT_ONCE = 25
@@ -71,6 +72,7 @@ class Host(readiness.Host, Protocol):
     started_us: int
     statistics: NodeStatistics
     table: CommandTable
+    wall_clocks: WallClocks
 
     @property
     def sides(self) -> Sequence[Side]: ...
@@ -165,7 +167,7 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Host], Samples]], ...] = (
     (Metric("redraft_node_up", GAUGE, "Whether this node hears each node of its cluster.", ("node",)),
      lambda node: [((str(each),), node.members.is_heard(each)) for each in sorted({node.id, *node.members.others()})]),
     _of("redraft_clock_offset_seconds", GAUGE, "How far this node's clock is ahead of what a majority's show.",
-        lambda node: node.clocks.offset_ms / 1000),
+        lambda node: node.wall_clocks.offset_ms / 1000),
     _of("redraft_feature_level", GAUGE, "The cluster's feature level: it rises when all nodes were upgraded.",
         lambda node: node.config.table.level),
     _of("redraft_slot_moves", GAUGE, "Moves of slots that are under way.", lambda node: len(node.config.table.moves)),

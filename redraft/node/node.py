@@ -174,6 +174,7 @@ class Node(Side):
             if self.resting.tick():
                 self.awake = [side for side in self.awake if side is self or not side.rests]
             self.resting.wake_needed()
+            self.wall_clocks.tick()
             for side in self.awake:
                 side.visit()
                 side.clocks.tick()
@@ -211,9 +212,7 @@ class Node(Side):
             self._end_shares()
             if self.desk.guests:  # also where no link is left: what leaves next is for clients only
                 self.desk.answer_guests()
-        if not self.peers.has_links():
-            return []
-        return self.peers.take_frames(self.clocks.word if len(self.sides) == 1 else self.clock_word)
+        return self.peers.take_frames(self.clock_word) if self.peers.has_links() else []
 
     def on_link_opened(self, peer: NodeId) -> None:
         """The link to a node is open, so messages can be sent to it."""

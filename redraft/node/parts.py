@@ -77,6 +77,7 @@ from redraft.node.spread import Spreads
 from redraft.node.statistics import NodeStatistics
 from redraft.node.stopping import ShutdownRequest, Stopping
 from redraft.node.turns import Turns
+from redraft.node.wall_clocks import WallClocks
 from redraft.node.watches import Watches
 from redraft.often import Often
 from redraft.settings import Settings
@@ -106,6 +107,7 @@ class Parts:
     spreads: Spreads
     pools: Pools
     turns: Turns
+    wall_clocks: WallClocks
 
     # Data that are replicated; made when the groups are (`composition.add_groups`): `shard`, `replica`, `blocking`,
     # `flusher`, `durability_waits` and `watches`.

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from redraft.node.reads import Reads
     from redraft.node.redirect import Redirect
     from redraft.node.stopping import ShutdownRequest
+    from redraft.node.wall_clocks import WallClocks
     from redraft.shard.shard import Shard
 
 BEHIND_ENTRIES = 1000
@@ -46,6 +47,7 @@ class Host(Protocol):
     loading: bool
     memory: Memory
     shutdown_requested: ShutdownRequest | None
+    wall_clocks: WallClocks
 
     @property
     def sides(self) -> Sequence[Side]: ...
@@ -88,7 +90,7 @@ def troubles(node: Cluster) -> list[str]:
             found.append(f"{name} is being sent a snapshot ({member.snapshot} bytes)")
         elif (member.lag or 0) > BEHIND_ENTRIES:
             found.append(f"{name} is behind by {member.lag} entries")
-    if node.clocks.is_wrong:
+    if node.wall_clocks.is_wrong:
         found.append("the clock of this node is wrong")
     if (free := node.process.disk_free_percent()) < FREE_PERCENT:
         found.append(f"the disk of this node is nearly full: {free:.0f} % are free")

@@ -50,6 +50,7 @@ if TYPE_CHECKING:
     from redraft.node.room import Room
     from redraft.node.stopping import ShutdownRequest
     from redraft.node.timers import Timer
+    from redraft.node.wall_clocks import WallClocks
     from redraft.raft.member import RaftNode
     from redraft.settings import Settings
     from redraft.shard.shard import Shard
@@ -140,6 +141,7 @@ class Host(Protocol):
     room: Room
     settings: Settings
     shutdown_requested: ShutdownRequest | None
+    wall_clocks: WallClocks
 
     @property
     def sides(self) -> Sequence[Side]: ...
@@ -266,7 +268,7 @@ class Resting:
         for side in node.sides if self._is_full() else ():
             if side.rests and side.shard.raft.leader is not None and side.evictable_bytes():
                 side.stir()
-        for side in node.sides[1:] if node.sides[0].clocks.is_wrong else ():
+        for side in node.sides[1:] if node.wall_clocks.is_wrong else ():
             if side.shard.raft.leader is not None and not side.shard.raft.is_alone:
                 side.stir()  # it is to hand over, which it finds out only while it is awake (`clocks`)
         self._listen()

@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from redraft.ids import SLOT_COUNT, NodeId
-from redraft.node.clock_words import ClockWord, combine_words
+from redraft.node.clock_words import ClockWord
 from redraft.node.parts import Parts
 from redraft.raft.messages import SnapshotMeta
 
@@ -29,7 +29,7 @@ SHARED = (
     "founding", "front", "incoming", "input", "jobs", "loading", "log_repair", "members", "membership", "memory",
     "now_ms", "observer", "often", "pause", "peers", "placing", "plain", "pools", "process", "random", "receive",
     "resting", "run_id", "seen_scripts", "settings", "shutdown_requested", "slices", "slot_map", "spreads",
-    "started_ns", "statistics", "steady_ms", "table", "turns",
+    "started_ns", "statistics", "steady_ms", "table", "turns", "wall_clocks",
 )  # fmt: skip
 """The attributes that a side shares with its node from the beginning."""
 SHARED_LATER = ("changes", "config", "liveness", "pace", "stopping")
@@ -128,7 +128,8 @@ class Side(Parts):
 
     def clock_word(self) -> ClockWord:
         """What this node's clocks show, with the times of all shards' states."""
-        return combine_words([(side.shard.group, side.clocks.word()) for side in self.whole.awake])
+        now_ns = self.clock.monotonic_ns()
+        return self.whole.clocks.word([side.clocks.state_word(now_ns) for side in self.whole.awake[1:]])
 
     def on_mode_changed(self) -> None:
         """The node has loaded, or a pause or a monitor has come or gone. `Pause` and `Observer` call this."""

@@ -182,7 +182,7 @@ def test_a_majority_of_four_is_three_and_what_lies_between_two_halves_is_let_be(
         wall(fleet, node, 60_000)
     fleet.pass_time(4000)
     assert state_ms(fleet, 1) == true_ms(fleet)
-    assert [fleet[node].node.clocks.offset_ms for node in (1, 2, 3, 4)] == [0, 0, 0, 0]
+    assert [fleet[node].node.wall_clocks.offset_ms for node in (1, 2, 3, 4)] == [0, 0, 0, 0]
     wall(fleet, 2, 60_000)
     fleet.pass_time(8000)
     leader = fleet.leader()
@@ -193,7 +193,7 @@ def test_a_majority_of_four_is_three_and_what_lies_between_two_halves_is_let_be(
 def test_a_late_word_moves_no_time_and_one_that_is_ahead_does(settled: Fleet) -> None:
     clocks = settled[2].node.clocks
     before = clocks.now_ms()
-    word = settled[1].node.clocks.word()
+    word = settled[1].node.clock_word()
     clocks.on_leader_word(ClockWord(word.wall_ms - 3000, word.steady_ms - 3000, word.state_ms - 3000, epoch=word.epoch))
     assert clocks.now_ms() == before
     clocks.on_leader_word(ClockWord(word.wall_ms, word.steady_ms, word.state_ms + 7, epoch=word.epoch))
@@ -314,7 +314,8 @@ def test_who_has_just_started_goes_by_those_who_know_of_the_last_leap(settled: F
         (2, ClockWord(now_ms, 0, now_ms + 7, epoch=2)),
         (1, ClockWord(now_ms, 0, now_ms + HOUR_MS, epoch=1)),
     ):
-        clocks.on_word(NodeId(sender), word)
+        settled[3].node.wall_clocks.on_word(NodeId(sender), word)
+        clocks.on_word(word)
     assert clocks.now_ms() == now_ms + 7
 
 
@@ -337,7 +338,7 @@ def test_what_may_have_been_said_long_ago_is_no_time_to_begin_with(settled: Flee
 
 def test_a_leader_s_word_that_may_be_old_is_not_the_last_word_on_the_time(settled: Fleet) -> None:
     """A node that was held up reads what its leader said seconds ago, and then the leader is gone."""
-    clocks, word = settled[3].node.clocks, settled[1].node.clocks.word()
+    clocks, word = settled[3].node.clocks, settled[1].node.clock_word()
     old = ClockWord(word.wall_ms - 2400, word.steady_ms - 2400, word.state_ms - 2400, epoch=word.epoch)
     clocks.state.is_set = False
     clocks.on_leader_word(old, is_late=True)
@@ -345,7 +346,7 @@ def test_a_leader_s_word_that_may_be_old_is_not_the_last_word_on_the_time(settle
     clocks.state.set(word.state_ms * MS, settled[3].clock.ns)
     clocks.epoch = word.epoch + 1
     clocks.on_leader_word(old, is_late=True)
-    clocks.on_word(NodeId(2), word)
+    clocks.on_word(word)
     assert clocks.now_ms() == word.state_ms
 
 
@@ -392,7 +393,7 @@ def test_with_nodes_of_a_version_that_tells_no_clocks_a_first_leader_goes_by_its
     clocks = fleet[1].node.clocks
     clocks.state.is_set = False
     for peer in (2, 3):
-        clocks.forget(fleet[peer].node.id)
+        fleet[1].node.wall_clocks.forget(fleet[peer].node.id)
     clocks.lead()
     client = fleet[1].connect()
     assert one(fleet, client, f"SET k v PXAT {true_ms(fleet) + HOUR_MS + 1000}") == b"OK"
@@ -420,7 +421,7 @@ def test_a_leader_whose_clock_is_wrong_says_so_and_hands_over(settled: Fleet, ca
     caplog.clear()
     wall(settled, 1, 0)
     settled.pass_time(3000)
-    assert not settled[1].node.clocks.is_wrong
+    assert not settled[1].node.wall_clocks.is_wrong
     assert "agrees with a majority's again" in caplog.text
 
 
@@ -450,7 +451,7 @@ def test_where_two_of_three_are_wrong_in_different_ways_the_third_leads(settled:
     wall(settled, 2, -HOUR_MS)
     settled.pass_time(6000)
     assert settled.leader() == 3
-    assert [settled[node].node.clocks.is_wrong for node in (1, 2, 3)] == [True, True, False]
+    assert [settled[node].node.wall_clocks.is_wrong for node in (1, 2, 3)] == [True, True, False]
     settled.kill(3)
     settled.pass_time(6000)
     assert one(settled, settled[settled.leader()].connect(), "SET k v") == b"OK", "they lead, since nobody else can"
@@ -499,10 +500,10 @@ def test_another_clock_that_stood_still_is_known_for_it_in_the_end(settled: Flee
     settled[3].clock.ns -= 20_000 * MS  # it did not run on while its machine was paused ...
     wall(settled, 3, 20_000)  # ... and its wall clock was set
     settled.pass_time(70 * RAFT_TICK_MS)
-    span = settled[1].node.clocks._span(settled[1].clock.ns)
+    span = settled[1].node.wall_clocks.maybe_span(settled[1].clock.ns)
     assert span is not None
     wall(settled, 1, HOUR_MS)
-    span = settled[1].node.clocks._span(settled[1].clock.ns)
+    span = settled[1].node.wall_clocks.maybe_span(settled[1].clock.ns)
     assert span is not None
     assert abs(span.low_ns // MS - true_ms(settled)) < 100
     assert span.low_ns == span.high_ns
@@ -512,12 +513,12 @@ def test_nothing_is_known_of_a_node_that_was_not_heard_for_long(settled: Fleet) 
     settled.cut(3)
     settled.pass_time(15_000)
     wall(settled, 1, 5000)
-    span = settled[1].node.clocks._span(settled[1].clock.ns)
+    span = settled[1].node.wall_clocks.maybe_span(settled[1].clock.ns)
     assert span is not None
     assert (span.high_ns - span.low_ns) // MS == 5000
     settled.pass_time(5000)
     assert settled.leader() == 1
-    assert settled[3].node.clocks._span(settled[3].clock.ns) is None
+    assert settled[3].node.wall_clocks.maybe_span(settled[3].clock.ns) is None
 
 
 # What only lasts.

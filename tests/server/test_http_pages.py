@@ -65,7 +65,7 @@ async def test_the_first_page_says_how_it_is(house: HttpHouse) -> None:
     shown = " ".join(Page(await house.ask("GET", "/")).text.split())
     assert "ERR 1" in shown
     assert "<worker> client|setname" in shown
-    house.world.node.clocks.is_wrong = True
+    house.world.node.wall_clocks.is_wrong = True
     assert "the clock of this node is wrong" in Page(await house.ask("GET", "/")).text
 
 

@@ -54,9 +54,10 @@ from sim.log_store import SimGroupLog, SimLogStore
 from sim.pulses import PulseKeeper
 from sim.snapshots import SnapshotReceiver
 from sim.watched import (
+    OwnClocks,
     SlowBusy,
     SlowMoving,
-    WallClocks,
+    UnheardClocks,
     WatchedClocks,
     WatchedForwarding,
     WatchedPeers,
@@ -346,7 +347,9 @@ class Machine:
 
     def _watch(self, side: Side) -> None:
         """Have a side's parts tell what they do."""
-        side.clocks = WallClocks(side) if self.stamps_wall_time else WatchedClocks(self, side)
+        side.clocks = OwnClocks(side) if self.stamps_wall_time else WatchedClocks(self, side)
+        if self.stamps_wall_time:
+            side.wall_clocks = UnheardClocks(side)
         side.forwarding = WatchedForwarding(self, side)
         side.reads = WatchedReads(side)
 

@@ -208,7 +208,7 @@ MUTATIONS = (
          "self._offset_ns += low_ns - time_ns"),
     )),
     Mutation("leads-with-a-wrong-clock", "a node whose wall clock is wrong goes on leading", (
-        ("node/clocks.py", "if self.is_wrong and node.shard.raft.leader is not None and", "if False and"),
+        ("node/clocks.py", "if walls.is_wrong and node.shard.raft.leader is not None and", "if False and"),
     )),
     Mutation("expire-by-local-clock", "keys expire by the clock of whoever applies", (
         ("shard/executor.py", "self.write_context.begin(header.time_ms, header.seed)",

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from redraft.commands.command import Command, Reply
 from redraft.commands.table import CommandTable
-from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
+from redraft.ids import FIRST_SHARD_GROUP, GroupId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import BULKS, MOVES
 from redraft.node.busy import Busy
-from redraft.node.clock_words import ClockWord
+from redraft.node.clock_words import ClockWord, ShardWord, StateWord
 from redraft.node.clocks import Clocks
 from redraft.node.forwarded import ForwardedRequest
 from redraft.node.forwarding import Forwarding
@@ -20,6 +20,7 @@ from redraft.node.peers import Peers
 from redraft.node.reads import Reads
 from redraft.node.session import Session
 from redraft.node.side import Side
+from redraft.node.wall_clocks import WallClocks
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import AnyMessage, Append
 from redraft.raft.ready import ReadState, Ready
@@ -163,7 +164,14 @@ class SlowBusy(Busy):
         super().step()
 
 
-class WallClocks(Clocks):
+class UnheardClocks(WallClocks):
+    """Those of an older version, which compares no clocks."""
+
+    def tick(self) -> None:
+        pass
+
+
+class OwnClocks(Clocks):
     """Those of an older version, whose leaders go by their own wall clocks, and which tells of none."""
 
     def now_ns(self, now_ns: int) -> int:
@@ -172,13 +180,13 @@ class WallClocks(Clocks):
     def lead(self) -> None:
         pass
 
-    def on_word(self, sender: NodeId, word: ClockWord, *, is_late: bool = False) -> None:
+    def on_word(self, word: ShardWord, *, is_late: bool = False) -> None:
         pass
 
     def tick(self) -> None:
         pass
 
-    def word(self) -> ClockWord:
+    def word(self, further: list[StateWord]) -> ClockWord:
         return None  # type: ignore[return-value]
 
 

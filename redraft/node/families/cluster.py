@@ -266,7 +266,7 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"serves", int(node.is_in_charge())),
             (b"version", __version__.encode()),
             (b"feature-level", node.config.table.level),
-            (b"clock-offset-ms", node.clocks.offset_ms),
+            (b"clock-offset-ms", node.wall_clocks.offset_ms),
             (b"forgotten", node.memory.status().encode()),
             (b"disk-free-percent", int(node.process.disk_free_percent())),
             (b"archive-status", node.process.archive_status().encode()),
