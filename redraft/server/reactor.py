@@ -77,7 +77,8 @@ for that long within each exchange, and all nodes would wait while it goes throu
 LARGE_CHUNK_BYTES = 2048
 """After a read of this much the time is looked at: there may be thousands of commands in it."""
 INPUT_NS = 20_000_000
-"""A tick that has run for so long reads no more from clients; it still reads what other nodes send."""
+"""A tick that has run for so long reads no more from clients once one of them has sent much; it still reads what other
+nodes send."""
 LONG_TICK_NS = 1_000_000
 """A longer tick is reported to LATENCY, whose threshold is in whole milliseconds."""
 
@@ -296,7 +297,7 @@ class Reactor:
                     self._adapt(connection, size)
                 session = connection.session
                 receive(session, data)
-                if size >= LARGE_CHUNK_BYTES:
+                if size >= LARGE_CHUNK_BYTES and session.link is None:
                     late = time.monotonic_ns() >= self._input_ends_ns
                 if (session.backlog or session.unread) and self._is_behind(session):
                     self._stop_reading(connection)

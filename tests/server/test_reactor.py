@@ -7,6 +7,7 @@ import gc
 import select
 import socket
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from types import SimpleNamespace
 
 import pytest
@@ -22,7 +23,7 @@ from redraft.server import callers
 from redraft.server.connection import Connection, Listener
 from redraft.server.link_sockets import COPIED_BYTES, STUCK_SECONDS, OutgoingLink
 from redraft.server.listeners import bind_listeners
-from redraft.server.reactor import EXCHANGE_SECONDS, MOST_BACKLOG, SCHEDULE_NS, SHARED_NS, Reactor
+from redraft.server.reactor import EXCHANGE_SECONDS, LARGE_CHUNK_BYTES, MOST_BACKLOG, SCHEDULE_NS, SHARED_NS, Reactor
 from redraft.settings import Settings
 from redraft.shard.batch import Batch
 from support.world import World
@@ -494,6 +495,21 @@ def test_raft_hears_that_time_has_passed_after_all_that_others_have_sent(house: 
     assert len(b"".join(heard[:-1])) == 100_000
     there.close()
     here.close()
+
+
+def test_clients_are_read_also_in_a_tick_whose_time_other_nodes_have_used_up(
+    house: House, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Else they would wait for as long as large frames come: while slots move, or a thousand shards elect."""
+    monkeypatch.setattr("redraft.server.reactor.INPUT_NS", 0)
+    with ExitStack() as stack:
+        pairs = [[*map(stack.enter_context, socket.socketpair())] for _ in range(3)]
+        link, first, second = (house.reactor.acceptor.open(here, ("a", "b"), unix=False) for here, _ in pairs)
+        link.session.link = Listening()
+        for _, there in pairs:
+            there.sendall(b"PING\r\n" * LARGE_CHUNK_BYTES)
+        house.reactor._serve([(here.fileno(), select.EPOLLIN) for here, _ in pairs])
+        assert (bool(first.session.out), bool(second.session.out)) == (True, False)
 
 
 def test_what_does_not_wait_for_an_fsync_is_said_while_one_is_under_way(house: House) -> None:
