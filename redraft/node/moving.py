@@ -45,6 +45,8 @@ class Moving:
         self._talks: dict[int, Talk] = {}
         """The talks of the running moves, by move number."""
         self.progress: dict[int, Progress] = {}
+        self.unprepared: set[GroupId] = set()
+        """The shards whose keys this node is still finding by slot, so that their moves cannot begin."""
         self._rest: dict[int, int] = {}
         """Raft ticks until the next attempt of a move."""
         self._clearing: dict[GroupId, Talk] = {}
@@ -96,7 +98,7 @@ class Moving:
             self._pauses.keep(table.moves)
             executors = [side.shard.executor for side in node.sides]
             self._pace.look(sum([each.commands + each.followed for each in executors]), node.steady_ms)
-        unprepared = self._prepare(table.moves)
+        unprepared = self.unprepared = self._prepare(table.moves)
         for number in active(table.moves) if table.moves else ():
             move = table.moves[number]
             if max(place_of(move.source), place_of(move.to)) >= len(node.sides):

@@ -8,6 +8,7 @@ from unittest import mock
 import pytest
 
 from redraft.ids import NodeId
+from redraft.keyspace.keyspace import Keyspace
 from redraft.node.talks import Line
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
@@ -220,6 +221,14 @@ def test_a_move_that_is_cancelled_before_its_turn_is_told_as_cancelled(fleet: Fl
     for line in ("REDRAFT MOVE 5000 1", "REDRAFT MOVE 5001 1", "REDRAFT CANCEL 2"):
         ask(fleet, line)
     assert [fields(each)["state"] for each in ask(fleet, "REDRAFT MOVES")] == [b"waits", b"is cancelled"]
+
+
+def test_a_move_whose_keys_are_still_being_found_by_slot_says_so(fleet: Fleet) -> None:
+    with mock.patch.object(Keyspace, "prepare_slots", return_value=True):
+        ask(fleet, "REDRAFT MOVE 5000 1")
+        fleet.pass_time(2 * RAFT_TICK_MS)
+        assert [fields(each)["state"] for each in ask(fleet, "REDRAFT MOVES")] == [b"indexes"]
+    finish_moves(fleet)
 
 
 def test_a_node_with_an_old_table_does_not_say_that_there_is_nothing_to_merge(fleet: Fleet) -> None:

@@ -28,7 +28,7 @@ from redraft.ids import SLOT_COUNT, GroupId
 from redraft.keyspace.sizes import KEY_BYTES, value_bytes
 from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.levels import MOVES
-from redraft.node.move_carrier import Progress
+from redraft.node.moving import Moving
 from redraft.node.session import NO_REPLY
 from redraft.node.session_context import SessionContext
 from redraft.node.side import Side
@@ -94,7 +94,7 @@ def moves(context: SessionContext, argv: list[bytes]) -> Any:
     found = [_ended(each) for each in table.ended if each.move.source == here]
     for number, each in table.moves.items():
         if each.source == here:
-            found.append(_under_way(number, each, node.whole.moving.progress.get(number), node.clock.monotonic_ns()))
+            found.append(_under_way(number, each, node.whole.moving, node.clock.monotonic_ns()))
     return found
 
 
@@ -122,9 +122,11 @@ def _ended(each: EndedMove) -> Map:
     )
 
 
-def _under_way(number: int, each: SlotMove, progress: Progress | None, now_ns: int) -> Map:
+def _under_way(number: int, each: SlotMove, moving: Moving, now_ns: int) -> Map:
+    progress = moving.progress.get(number)
     if progress is None:
-        return _row(number, each, "is cancelled" if each.is_cancelled else "waits", (0, 0, 0, 0, 0, 0))
+        state = "indexes" if moving.unprepared & {each.source, each.to} else "waits"
+        return _row(number, each, "is cancelled" if each.is_cancelled else state, (0, 0, 0, 0, 0, 0))
     figures = progress.percent, progress.keys, progress.size_bytes, progress.pause_us, progress.attempts
     state = "is cancelled" if each.is_cancelled else progress.phase
     milliseconds = (now_ns - progress.started_ns) // 1_000_000
