@@ -17,6 +17,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -80,7 +81,7 @@ class Libraries:
         """For each client, its operations that had a result; for redis-benchmark, its runs that came to their end."""
         self._lock = threading.Lock()
         self._stopping = threading.Event()
-        self._threads: list[threading.Thread] = []
+        self._running: list[Future[None]] = []
         self._ioredis: subprocess.Popen[str] | None = None
 
     def start(self) -> None:
@@ -88,13 +89,13 @@ class Libraries:
         words = map(str, (self._port, CLIENTS, KEYS, KEY_SECONDS, PAUSE_MS))
         pipe = subprocess.PIPE
         self._ioredis = subprocess.Popen(["node", self._program, *words], stdin=pipe, stdout=pipe, text=True)
-        self._threads = [threading.Thread(target=self._count, args=(number,)) for number in range(CLIENTS)]
-        self._threads += [threading.Thread(target=self._hear_ioredis), threading.Thread(target=self._benchmark)]
-        for thread in self._threads:
-            thread.start()
+        work = [*(partial(self._count, number) for number in range(CLIENTS)), self._hear_ioredis, self._benchmark]
+        threads = ThreadPoolExecutor(len(work))
+        self._running = [threads.submit(each) for each in work]
+        threads.shutdown(wait=False)
 
     def stop(self) -> None:
-        """Have all end, and wait for them."""
+        """Have all end, and wait for them. Raises what has ended one of them before."""
         self._stopping.set()
         if self._ioredis is not None and self._ioredis.stdin is not None:
             self._ioredis.stdin.close()
@@ -103,8 +104,9 @@ class Libraries:
             except subprocess.TimeoutExpired:
                 self._ioredis.kill()
                 self.failures.append(Failure("ioredis", "a command was never answered", 0, 0))
-        for thread in self._threads:
-            thread.join()
+        wait(self._running)
+        for each in self._running:
+            each.result()
 
     def _note(
         self, client: str, *, key: str, added: int, call_ns: int, return_ns: int, result: int = 0, error: str = ""
