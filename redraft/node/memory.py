@@ -216,10 +216,9 @@ class Memory:
     def tick(self) -> None:
         """A Raft tick has passed: tell those whom it concerns what has changed."""
         self._forgetful_ticks += 1
-        awake = awake_groups(self._node)
-        changing = self.others.find_changes(awake)
+        changing = self.others.find_changes()
         self._follow()
-        self.others.tell_changes(changing, awake, self._lives)
+        self.others.tell_changes(changing, self._lives)
 
     def _tell_all(self) -> None:
         for peer in self._node.peers.linked_to():

@@ -39,7 +39,7 @@ class Node(Side):
         self.switch = None
         self.sides = [self]
         self.visited = [self]
-        self.awake = [self]
+        self.awake = self.in_turn = [self]
         self._persists_since_ns = 0
 
     def open_session(self, address: str, local_address: str, *, unix: bool = False) -> Session:
@@ -175,13 +175,14 @@ class Node(Side):
                 self.awake = [side for side in self.awake if side is self or not side.rests]
             self.resting.wake_needed()
             self.wall_clocks.tick()
-            for side in self.awake:
+            self.in_turn = self.resting.whose_turn(self.awake)
+            for side in self.in_turn:
                 side.visit()
                 side.clocks.tick()
             if not self.founding.under_way:
                 self.config.raft.tick(now_ms)
                 for side in self.awake:
-                    side.shard.raft.tick(now_ms)
+                    side.tick_group(now_ms)
             self.grow()
             for part in (self.changes, self.membership, self.balance, self.settling, self.splitting):
                 part.tick()
@@ -190,7 +191,7 @@ class Node(Side):
                 self.moving.tick()
             for follower in (self.door, self.memory, self.disk_watch, self.liveness, self.pace):
                 follower.tick()
-            for side in self.awake:
+            for side in self.in_turn:
                 side.on_raft_tick()
 
     def skip_raft_ticks(self, ticks: int) -> None:

@@ -76,6 +76,9 @@ class Host(Protocol):
     def awake(self) -> Sequence[HasShard]: ...
 
     @property
+    def in_turn(self) -> Sequence[HasShard]: ...
+
+    @property
     def sides(self) -> Sequence[HasShard]: ...
 
 
@@ -139,14 +142,14 @@ class Others:
 
     # Telling.
 
-    def find_changes(self, awake: list[Group]) -> list[Group]:
-        """The groups of which there is news since the last tick. Where there is any, nodes may have left, too."""
-        changing = [each for each in awake if self._has_changed(*each)]
+    def find_changes(self) -> list[Group]:
+        """The groups of which there is news since their last turn. Where there is any, nodes may have left, too."""
+        changing = [each for each in groups_in_turn(self._node) if self._has_changed(*each)]
         if changing:
             self._forget_the_gone()
         return changing
 
-    def tell_changes(self, changing: list[Group], awake: list[Group], past: Past) -> None:
+    def tell_changes(self, changing: list[Group], past: Past) -> None:
         """A Raft tick has passed: tell each node what is new to it."""
         changed = [(self._of_group(group, raft, past), raft) for group, raft in changing]
         for peer in self._node.peers.linked_to():
@@ -162,11 +165,11 @@ class Others:
                 told.ticks = 0
                 told.groups.update((each.group, each) for each in news)
                 if self._node.config.table.level < RESTING:
-                    news = self._of_groups(peer, awake, past)
+                    news = self._of_groups(peer, awake_groups(self._node), past)
                 self._node.peers.send_standing(peer, structs.replace(head, groups=tuple(news)))
             elif told.ticks > TELL_TICKS:
                 told.ticks = 0
-                groups = tuple(self._of_groups(peer, awake, past))
+                groups = tuple(self._of_groups(peer, awake_groups(self._node), past))
                 self._node.peers.offer_standing(peer, structs.replace(head, groups=groups))
 
     def _has_changed(self, group: GroupId, raft: RaftNode) -> bool:
@@ -323,12 +326,21 @@ class Others:
 
 def awake_groups(node: Host) -> list[Group]:
     """The groups of which something may have changed: those that do not rest."""
-    return [(CONFIG_GROUP, node.config.raft), *[(side.shard.group, side.shard.raft) for side in node.awake]]
+    return _groups_of(node, node.awake)
+
+
+def groups_in_turn(node: Host) -> list[Group]:
+    """The groups that this Raft tick looks after."""
+    return _groups_of(node, node.in_turn)
 
 
 def all_groups(node: Host) -> list[Group]:
     """The config group and all shards."""
-    return [(CONFIG_GROUP, node.config.raft), *((side.shard.group, side.shard.raft) for side in node.sides)]
+    return _groups_of(node, node.sides)
+
+
+def _groups_of(node: Host, sides: Sequence[HasShard]) -> list[Group]:
+    return [(CONFIG_GROUP, node.config.raft), *[(side.shard.group, side.shard.raft) for side in sides]]
 
 
 def voters_of(raft: RaftNode) -> set[NodeId]:

@@ -31,7 +31,7 @@ The file is long because when a group may rest and when it must wake both depend
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from redraft.ids import NO_NODE, NodeId
 from redraft.levels import ALL_RESTING, RESTING
@@ -64,6 +64,8 @@ MANY_AWAKE = 64
 node has: its ticks would grow long, and so would the wait for the rest that ends it."""
 LEAST_IDLE_TICKS = 3
 """However many are awake, a shard rests after no fewer ticks without work."""
+TURN_TICKS = LEAST_IDLE_TICKS + 1
+"""Where many shards are awake, each has its turn once in so many ticks, and so between its last work and its rest."""
 SOON_MS = 10_000
 """A shard does not rest if one of its keys is over by then."""
 ALONE_MS = 1000
@@ -128,6 +130,9 @@ class Side(Sleeper, Protocol):
     def evictable_bytes(self) -> int: ...
 
 
+_Side = TypeVar("_Side", bound=Side)
+
+
 class Host(Protocol):
     """What this module needs from the node."""
 
@@ -185,6 +190,7 @@ class Resting:
     def __init__(self, node: Host) -> None:
         self._node = node
         self.patience_ticks, self.first_patience_ticks = IDLE_TICKS, FIRST_IDLE_TICKS
+        self.many_awake = MANY_AWAKE
         self.config = ConfigRest(node)
         self._ticks = 0
         self._rest_began_at: dict[int, int] = {}
@@ -202,13 +208,21 @@ class Resting:
         self.skip_ticks(1)
         node, begun = self._node, 0
         is_full, patience_ticks = self._is_full(), self.patience_ticks
-        if len(node.awake) > MANY_AWAKE:
-            patience_ticks = max(LEAST_IDLE_TICKS, patience_ticks * MANY_AWAKE // len(node.awake))
+        if len(node.awake) > self.many_awake:
+            patience_ticks = max(LEAST_IDLE_TICKS, patience_ticks * self.many_awake // len(node.awake))
         for side in node.awake[1:]:
             begun += self._look_at(side, patience_ticks, is_full)
         self._look_at_first(is_full)
         self._look_at_config()
         return begun > 0
+
+    def whose_turn(self, awake: Sequence[_Side]) -> Sequence[_Side]:
+        """The sides whose clocks, standings and timeouts this Raft tick looks after: all that are awake, unless these
+        are many. A tick that did so for a thousand would leave no time for their messages, just when all of them have
+        lost their leader. Raft's own ticks never wait for a turn."""
+        if len(awake) <= self.many_awake:
+            return awake
+        return [side for side in awake if not side.place or (side.place + self._ticks) % TURN_TICKS == 0]
 
     def _look_at(self, side: Side, patience_ticks: int, is_full: bool) -> bool:
         """Take the next step towards the rest of a side that is awake; return whether that has begun."""

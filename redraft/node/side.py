@@ -12,7 +12,7 @@ batch, and the client's reply into the desk that all sides share.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from redraft.ids import SLOT_COUNT, NodeId
@@ -49,6 +49,8 @@ class Side(Parts):
     """The sides that have work: only they are visited by ticks."""
     awake: list[Side]
     """The sides that get Raft ticks: the first one, and those that do not rest (`resting`)."""
+    in_turn: Sequence[Side]
+    """Those of `awake` whose other parts the last Raft tick has looked after, too (`Resting.whose_turn`)."""
     switch: Switch | None
     """Takes commands to their sides; None while there is only one side."""
 
@@ -107,8 +109,15 @@ class Side(Parts):
         side.now_ms, side.steady_ms = self.now_ms, self.steady_ms
         side.state_ms = side.clocks.now_ns(self.clock.monotonic_ns()) // 1_000_000
 
+    def tick_group(self, now_ms: int) -> None:
+        """A Raft clock interval has passed: give this side's member its tick."""
+        raft = self.shard.raft
+        raft.tick(now_ms)
+        if not self.is_stirred and raft.has_ready():
+            self.visit()
+
     def on_raft_tick(self) -> None:
-        """A Raft clock interval has passed, and the group has had its tick."""
+        """The group has had its tick, and it is this side's turn."""
         self.leadership.tick()
         self.leadership.follow()
         self.reads.tick()

@@ -20,8 +20,9 @@ from redraft.node.links import PulseLink
 from redraft.node.peers import Frame
 from redraft.node.process_facts import NoProcess
 from redraft.node.pulse import Belief, Pulse, encode_pulse
-from redraft.node.resting import IDLE_TICKS
+from redraft.node.resting import IDLE_TICKS, TURN_TICKS
 from redraft.node.rota import AT_A_TIME, Rota
+from redraft.slots import in_ranges
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import SplitWorld, know_each_other
 
@@ -141,6 +142,30 @@ def test_many_shards_that_are_awake_at_once_rest_sooner() -> None:
     assert max(awake(fleet)) < MANY // 2
 
 
+def test_a_raft_tick_visits_only_some_of_many_shards_that_are_awake_and_all_that_have_something_to_say() -> None:
+    fleet = founded(FEW)
+    node = fleet[1].node
+    led = {side for side in node.sides if side.shard.raft.leader is not None}
+    had_turns: set[object] = set()
+    for _ in range(TURN_TICKS):
+        fleet.settle()
+        node.drop_idle_sides()
+        node.drop_idle_sides()
+        fleet[1].clock.ns += RAFT_TICK_MS * 1_000_000
+        node.raft_tick()
+        assert len(node.in_turn) <= FEW // TURN_TICKS + 1
+        assert {*node.visited} == led | {*node.in_turn}
+        had_turns.update(node.in_turn)
+    assert had_turns == {*node.sides}
+
+
+def test_many_shards_whose_leader_is_lost_all_have_another_within_two_seconds() -> None:
+    fleet = quiet(MANY)
+    fleet.kill(2)
+    fleet.pass_time(2000)
+    assert {side.shard.raft.leader_id for node in (1, 3) for side in fleet[node].node.sides} == {1, 3}
+
+
 def test_the_clocks_of_a_frame_cost_each_shard_the_same_however_many_are_awake() -> None:
     def cost(shards: int) -> float:
         node = Fleet(world=type("World", (SplitWorld,), {"shards": shards}))[1].node
@@ -167,6 +192,7 @@ def test_a_split_costs_the_config_table_as_much_for_each_part_however_many_there
 
     def cost(parts: int) -> float:
         change = SplitShard(FIRST_SHARD_GROUP, tuple(((slot, slot),) for slot in range(parts)), 0)
+        in_ranges(table.shards[FIRST_SHARD_GROUP].slots)  # these are cached or not, by what other tests have done
         return lines_of(lambda: table.after(change)) / parts
 
     assert cost(200) <= 1.5 * cost(20)

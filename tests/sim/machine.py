@@ -82,6 +82,8 @@ REST_TICKS = (1, 8, 40)
 """After so many Raft ticks without work shards rest, by machine: most of them soon, so that they often do."""
 FIRST_REST_TICKS = (5, 40, 10, 200)
 """The same for the first shard."""
+MANY_AWAKE = (64, 1, 64, 64, 2)
+"""How many awake shards are many, by seed and machine: some nodes treat their few as others do a thousand."""
 
 
 class Speeds(NamedTuple):
@@ -297,6 +299,7 @@ class Machine:
             node.moving = SlowMoving(self, node)
             node.resting.patience_ticks = REST_TICKS[self.number % len(REST_TICKS)]
             node.resting.first_patience_ticks = FIRST_REST_TICKS[self.number % len(FIRST_REST_TICKS)]
+            node.resting.many_awake = MANY_AWAKE[(self.cluster.seed + self.number) % len(MANY_AWAKE)]
             for side in node.sides:
                 side.shard.trial.compares = True
             shards_rafts = [(side.shard.group, side.shard.raft) for side in node.sides]
