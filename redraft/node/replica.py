@@ -135,7 +135,7 @@ class Replica:
         self.has_moved = False
         """Whether the group has advanced since the last check of who leads it."""
         self._is_behind = False
-        """Whether there is more to apply, and this tick has no time for it."""
+        """Whether Raft has more to apply or to send, and this tick has not come to it."""
 
     def begin_tick(self) -> None:
         """Do what has come due."""
@@ -217,6 +217,8 @@ class Replica:
             self.has_moved = False
             if not (node.serves and raft.is_alone):
                 node.leadership.follow()
+                if not node.serves and node.forwarding.held and raft.has_ready():
+                    self._is_behind = True  # it has asked a majority for what is held, and the question must leave
         if node.durability_waits.wanted:
             node.durability_waits.step()
         return None
