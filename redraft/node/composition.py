@@ -319,7 +319,7 @@ def _add_shard(node: Side, shard: Shard, storage: ShardStorage) -> None:
     leadership.on_lost = [part.on_leadership_lost for part in (*owing, node.evictor)]
     leadership.on_lost_by = [node.forwarding.on_leader_lost, node.reads.on_lost]
     leadership.on_won = [node.clocks.lead, node.blocking.clear]
-    leadership.on_serving = node.room.look
+    leadership.on_taking_charge = node.room.look
     leadership.on_looked = node.forwarding.step
 
 

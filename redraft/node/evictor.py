@@ -1,6 +1,6 @@
 """Eviction: which keys go when `maxmemory` is reached (Redis: evict.c).
 
-Theory. The node that serves chooses, by its own `maxmemory-policy`, and writes into the log what removes the keys: so
+Theory. The node that governs chooses, by its own `maxmemory-policy`, and writes into the log what removes the keys: so
 every replica removes the same ones, and needs no knowledge of its own. As in Redis some keys are drawn,
 `maxmemory-samples` for each that has to go, and a pool keeps the best of those that were not needed, which comes close
 to the true order. Only what expires next is known without drawing (`volatile-ttl`), since deadlines are kept in order.
@@ -72,7 +72,7 @@ class Host(Protocol):
     room: Room
     pause: Pause
     watches: Watches
-    serves: bool
+    governs: bool
     steady_ms: int
 
 
@@ -94,7 +94,7 @@ def slice_ns(tenacity: int) -> int:
 
 
 class Evictor:
-    """Evicts keys while this node serves."""
+    """Evicts keys while this node governs (`leadership`)."""
 
     def __init__(self, host: Host) -> None:
         self._host = host
@@ -170,11 +170,11 @@ class Evictor:
         self._look_after_leaving()
         over = host.room.over_bytes
         self._measure(over > 0)
-        if over and host.serves and self.evictable_bytes() and not host.pause.in_force:
+        if over and host.governs and self.evictable_bytes() and not host.pause.in_force:
             written = sum(batch.logged_bytes for batch in host.shard.unapplied())
             written -= sum(each.logged_bytes for each in self._leaving)
             self._evict(over + written - self._leaving_bytes(), begins_tick=begins_tick)
-        elif over or not host.serves:
+        elif over or not host.governs:
             self._over_bytes = None
 
     def _look_after_leaving(self) -> None:

@@ -1,8 +1,25 @@
 """Who leads this node's shard, whether data may be served here, and what follows when that changes.
 
-A node *serves* when it leads, has applied all that earlier leaders committed, is not handing over, and holds a lease
-(or is alone). The lease is looked at after a request was read, never before: what came in while the process was paused
-may be newer than another leader (`permission`).
+A node *governs* when it leads, has applied all that earlier leaders committed, and is not handing over. It *serves*
+when it governs and holds a lease (or is alone). The settings may allow no lease at all (`max-clock-drift`), so nothing
+may wait for one.
+
+Work that reads for a client needs a lease or a read index. The lease is looked at after a request was read, never
+before: what came in while the process was paused may be newer than another leader (`permission`).
+
+Work that only proposes entries needs a node that governs, and no lease. Such a node may have been replaced without
+knowing it; but then its log commits nothing that it proposes from then on. And if an entry is committed, the node has
+chosen it from a state that lacked nothing of other leaders. So:
+
+* `reaper` and `evictor` remove keys by entries of this log alone.
+* `room` lets writes into this log, or refuses them. A refusal changes nothing and tells of no key; a leader that was
+  replaced refuses by old figures until it steps down.
+* `moving` also writes to the destination's log. But the destination owns the slots only after this log has committed
+  their seal in this term, and it refuses attempts of earlier terms. What a finished move has left is deleted by what
+  the log holds when the entry is applied.
+* `settling` decides by who owns which slots, and nothing else changes that during a recovery.
+* `balance` hands over by Raft, whose members ignore an earlier term.
+* `splitting` asks the config group, which checks the request against its own table.
 
 Invariant: when this node no longer leads, all parts that rely on its leadership are told at once (`on_lost`), before
 anything else is executed.
@@ -64,6 +81,7 @@ class Host(Protocol):
     clocks: Clocks
     config: ConfigGroup
     desk: Desk
+    governs: bool
     loading: bool
     peers: Peers
     serves: bool
@@ -92,7 +110,7 @@ class Hears(Protocol):
 
 
 class Leadership:
-    """What one node knows of who leads its shard. It sets `Node.serves`."""
+    """What one node knows of who leads its shard. It sets `Node.governs` and `Node.serves`."""
 
     def __init__(self, node: Host) -> None:
         self._node = node
@@ -111,8 +129,9 @@ class Leadership:
         """Called when another node no longer leads."""
         self.on_won: list[Callable[[], None]] = []
         """Called when this node has begun to lead."""
-        self.on_serving: Callable[[], None] = lambda: None
-        """Called when this node begins to serve, also after a rest, and before it executes what was held."""
+        self.on_taking_charge: Callable[[], None] = lambda: None
+        """Called when this node begins to govern or to serve, also after a rest, and before it executes what was
+        held."""
         self.on_looked: Callable[[], None] = lambda: None
         """Called after each check of who leads, whether or not the leader has changed."""
         self.changes = LeadChanges()
@@ -123,7 +142,7 @@ class Leadership:
         self._heir_waits_until_ns = 0
 
     def follow(self) -> None:
-        """Look at who leads, and whether this node serves data."""
+        """Look at who leads, and whether this node governs and serves."""
         node = self._node
         if node.loading:
             return
@@ -133,16 +152,19 @@ class Leadership:
             before, self._leader_and_term = self._leader_and_term, led
             self._on_leader_changed(*before)
         leader, alone = raft.leader, raft.is_alone
-        serves = leader is not None and not self.hands_over() and node.shard.applied.index >= leader.first_index
+        serves = governs = (
+            leader is not None and not self.hands_over() and node.shard.applied.index >= leader.first_index
+        )
         self.lease_until_ns = FOREVER_NS if alone else raft.lease_until_ms * 1_000_000
         if serves and not alone:
             serves = node.clock.monotonic_ns() < self.lease_until_ns
         self.standing = _ALONE if serves and alone else None
-        if serves != node.serves:
-            node.serves = serves
-            if serves:
+        if serves != node.serves or governs != node.governs:
+            takes_charge = serves or (governs and not node.governs)
+            node.serves, node.governs = serves, governs
+            if takes_charge:
                 node.shard.present.set_clock(node.clocks.now_ms())
-                self.on_serving()
+                self.on_taking_charge()
         self.on_looked()
 
     def permission(self) -> Permission | None:
@@ -255,7 +277,7 @@ class Leadership:
         elif before != NO_NODE:
             log.info("shard %d: node %d leads no more (term %d)", node.shard.group, before, new_term)
         if before == node.id:
-            node.serves = False
+            node.serves = node.governs = False
             self.standing = None
             for tell in self.on_lost:
                 tell()

@@ -107,11 +107,11 @@ class Moving:
             if unprepared & {move.source, move.to} and not (move.is_cancelled or is_sealed(side, number)):
                 continue  # its keys are still to be found by slot, which a cancelled or sealed move does not need
             if side.shard.raft.leader is not None:
-                side.stir()  # a shard that rests does not know whether it serves
+                side.stir()  # a shard does not rest while its slots move
             pause_us = self._pauses.look(number, node.clock.monotonic_ns(), is_sealed=self._is_shut(side, number))
             most = PAUSE_TICKS if move.is_cancelled else STUCK_TICKS
             self._rest[number] = max(0, min(self._rest.get(number, 0), most) - 1)
-            if number in self._talks or not side.serves or (self._rest[number] and not is_sealed(side, number)):
+            if number in self._talks or not side.governs or (self._rest[number] and not is_sealed(side, number)):
                 continue
             progress = self.progress.get(number)
             if progress is None:
@@ -153,7 +153,7 @@ class Moving:
             over = [each for each in numbers if each <= table.last_move and each not in table.moves]
             if over:
                 side.stir()
-            if over and side.serves:
+            if over and side.governs:
                 steps = _clear_steps(side.shard.group, over[0], ownership)
                 self._clearing[side.shard.group] = Talk(self._node, steps, side.shard.raft.term)
 

@@ -190,6 +190,8 @@ class Parts:
         self.place = 0
         """The position of this side among the node's sides (`side`)."""
         self.loading = True
+        self.governs = False
+        """Whether this node may propose entries of its own accord; that needs no lease (`leadership`)."""
         self.serves = False
         """Whether data may be read and written here: this node leads, and is sure of it."""
         self.plain = False

@@ -129,6 +129,8 @@ class Reads:
         """Which node has asked this one, which leads, and under what number, by the read index's context."""
         self._own_questions: dict[int, int] = {}
         """The moment at which this node, which leads, has asked a majority for its own sessions, by the context."""
+        self.confirmed_as_of = -1
+        """The latest of those moments whose read index has come back and is applied."""
         self._next_context = 1
         self._last_heard_ns = 0
         self._leader_commit = Index(0)
@@ -326,7 +328,10 @@ class Reads:
         """The permission that an applied read index of `ask_majority` gives; None if the lead was lost meanwhile."""
         assert read.index <= self._node.shard.applied.index
         as_of = self._own_questions.pop(read.context, None)
-        return None if as_of is None else Permission(Right.INDEX, as_of)
+        if as_of is None:
+            return None
+        self.confirmed_as_of = as_of
+        return Permission(Right.INDEX, as_of)
 
     # What others ask.
 

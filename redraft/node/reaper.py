@@ -35,16 +35,16 @@ class Host(Protocol):
     """What this module needs from the node."""
 
     clocks: Clocks
+    governs: bool
     loading: bool
     pause: Pause
-    serves: bool
     shard: Shard
     steady_ms: int
     table: CommandTable
 
 
 class Reaper:
-    """Removes keys whose time is over, while this node leads."""
+    """Removes keys whose time is over, while this node governs (`leadership`)."""
 
     def __init__(self, node: Host) -> None:
         self._node = node
@@ -96,7 +96,7 @@ class Reaper:
                     self._held[number] = len(database.deadlines)
 
     def _may_reap(self) -> bool:
-        return self._node.serves and self.active and not self._node.pause.in_force
+        return self._node.governs and self.active and not self._node.pause.in_force
 
     def _is_under_way(self, number: int) -> bool:
         batch = self._under_way.get(number)

@@ -9,14 +9,14 @@ too: as long as there is any, `node.evictor` makes it, and nobody is refused.
 
 Where the disks of most nodes are nearly full there is no room either (`node.disk_watch`).
 
-Only the node that serves decides, by its own `maxmemory`; what it has let in every replica executes.
+Only the node that governs (`leadership`) decides, by its own `maxmemory`; what it has let in every replica executes.
 
 The limit is the node's. Where it has several shards, each evicts a part of the excess in proportion to its evictable
 bytes, also where only the others are written to. A part of less than half an average key is dropped: else each write to
 a shard that has few keys would cost it one of them.
 
 Invariant: `left_bytes` is looked at anew in each tick, after each batch that was executed, after each change of the
-limit or of the policy, and when the node begins to serve.
+limit or of the policy, and when the node begins to govern or to serve.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Side(Protocol):
 
     room: Room
     shard: Shard
-    serves: bool
+    governs: bool
 
     def visit(self) -> None:
         """Have the next tick look at this side."""
@@ -62,7 +62,7 @@ class Host(Protocol):
 
     settings: Settings
     shard: Shard
-    serves: bool
+    governs: bool
 
     @property
     def sides(self) -> Sequence[Side]: ...
@@ -99,7 +99,7 @@ class Room:
         self._seen = None
         if limit:
             evictable = self.seen().evictable_bytes
-        if not limit or not host.serves:
+        if not limit or not host.governs:
             self.left_bytes, self.over_bytes, self.is_over = ANY_BYTES, 0, False
             return
         used = sum([side.room.seen().held_bytes for side in host.sides])
@@ -122,7 +122,7 @@ class Room:
                 share = 0
             if side.room is self:
                 self.over_bytes = share if evictable else over
-            elif share and side.serves:
+            elif share and side.governs:
                 side.visit()
 
     def seen(self) -> Seen:
@@ -169,4 +169,4 @@ class Room:
         if not self.may_be_full():
             return False
         self.look()
-        return self.is_over and not any(side.room.seen().evictable_bytes for side in self._host.sides if side.serves)
+        return self.is_over and not any(side.room.seen().evictable_bytes for side in self._host.sides if side.governs)

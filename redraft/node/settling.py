@@ -68,7 +68,7 @@ class Settling:
         table = node.config.table
         if not table.recovery or node.changes.pending() or table.level < SETTLING:
             return
-        if len(node.sides) < len(table.shards) or not all(side.serves for side in node.sides):
+        if len(node.sides) < len(table.shards) or not all(side.governs for side in node.sides):
             return
         if self._talk is not None:
             self._talk.step()

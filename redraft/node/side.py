@@ -177,9 +177,12 @@ class Side(Parts):
         return self.shard.raft.id
 
     def is_in_charge(self) -> bool:
-        """Whether this node serves the shard, or leads it and has no lease only because of a rest."""
+        """Whether this node would execute a client's command for the shard: it serves, or it leads and has no lease
+        only because of a rest, or it governs and a majority has answered it lately. No read may rely on this."""
         leader = self.shard.raft.leader
-        return self.serves or (leader is not None and (self.rests or leader.is_waking()))
+        if self.serves or leader is None:
+            return self.serves
+        return self.rests or leader.is_waking() or (self.governs and leader.was_answered_lately(self.monotonic_ms()))
 
     def monotonic_ms(self) -> int:
         """The time that leases go by, now."""
@@ -248,7 +251,7 @@ class FurtherSide(Side):
         self.whole = node
         self.sides, self.place = node.sides, len(node.sides)
         self.state_ms = node.state_ms
-        self.serves = self.is_visited = self.is_stirred = self.rests = self.reads_snapshot = False
+        self.governs = self.serves = self.is_visited = self.is_stirred = self.rests = self.reads_snapshot = False
         self.idle_ticks = 0
         self.on_flushed = lambda: None
         self.prepared_snapshot = None

@@ -42,7 +42,6 @@ MOST_OF_IT = 0.8
 class Side(Protocol):
     """What this module needs from a node's side of a shard."""
 
-    serves: bool
     shard: Shard
 
     def is_in_charge(self) -> bool: ...
@@ -120,7 +119,7 @@ class Splitting:
         if not limit:
             del self._loads[side.shard.group]  # this check still ends its sample
         done, load.commands = executor.commands - load.commands, executor.commands
-        is_busy = bool(limit) and side.serves and done * 1000 > limit * passed_ms > 0
+        is_busy = bool(limit) and side.is_in_charge() and done * 1000 > limit * passed_ms > 0
         load.busy_looks = load.busy_looks + 1 if is_busy else 0
         sample, load.sample = load.sample, None
         if sample is not None and executor.slots is sample:

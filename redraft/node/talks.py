@@ -48,8 +48,8 @@ class Side(Protocol):
     blocking: Blocking
     clocks: Clocks
     forwarding: Forwarding
+    governs: bool
     room: Room
-    serves: bool
     shard: Shard
     table: CommandTable
 

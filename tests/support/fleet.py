@@ -121,7 +121,7 @@ class Fleet:
         self[node].node.shard.raft.campaign()
         self.settle()
         self.pass_time(RAFT_TICK_MS)
-        assert self[node].node.serves
+        assert self[node].node.is_in_charge()
 
     # Faults.
 

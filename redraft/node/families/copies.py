@@ -7,6 +7,7 @@ which tools do not say.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from redraft.commands import parse
@@ -93,20 +94,23 @@ def export(context: SessionContext, argv: list[bytes]) -> Any:
     number = parse.integer_in(argv[2], 1, len(node.sides), f"ERR the shards are 1 to {len(node.sides)}")
     side = node.sides[number - 1]
     node.desk.block(session, Blocked("copy"))
-    _begin(node, session, side, LOOKS)
+    _begin(node, session, side, next(node.desk.moments), LOOKS)
     return NO_REPLY
 
 
-def _begin(node: Side, session: Session, side: Side, looks: int) -> None:
-    """Begin the copy once this node serves the shard; a shard that has rested must renew its lease first."""
+def _begin(node: Side, session: Session, side: Side, asked_at: int, looks: int) -> None:
+    """Begin the copy once this node serves the shard, or has a read index from after the moment `asked_at`."""
     if session.closed:
         return
-    if not side.serves and side.shard.raft.leader is not None and looks:
+    may_read = side.serves or side.reads.confirmed_as_of > asked_at
+    if not may_read and side.shard.raft.leader is not None and looks:
         side.stir()
-        node.desk.timers.at(node.clock.monotonic_ns() + LOOK_NS, lambda: _begin(node, session, side, looks - 1))
+        side.reads.ask_majority()
+        again = partial(_begin, node, session, side, asked_at, looks - 1)
+        node.desk.timers.at(node.clock.monotonic_ns() + LOOK_NS, again)
         return
     try:
-        if not side.serves:
+        if not may_read:
             raise CommandError(_NOT_LED.format(shard=side.shard.group))
         node.copier.begin(session, [side.shard.group], is_file=False)
     except CommandError as error:
