@@ -335,6 +335,25 @@ class Cluster:
         """Whether no member refuses writes for want of room on disks."""
         return not any(side.room.lacks_disk for machine in self._running_members() for side in machine.node.sides)
 
+    def has_evicted(self) -> bool:
+        """Whether no leader is above its `maxmemory` with keys that it may evict. Nodes with several shards are left
+        out: each shard evicts only its share, and others may lead the rest."""
+        return not any(
+            0 < node.settings.maxmemory < node.shard.keyspace.memory_bytes() and node.evictable_bytes()
+            for node in [machine.node for machine in self._running_members()]
+            if len(node.sides) == 1 and node.shard.raft.leader is not None
+        )
+
+    def has_reaped(self) -> bool:
+        """Whether no leader that is to delete expired keys has one whose time has been over for a second."""
+        return not any(
+            database.is_due(side.clocks.now_ms() - 1000)
+            for machine in self._running_members()
+            for side in machine.node.sides
+            if side.shard.raft.leader is not None and side.reaper.active
+            for database in side.shard.keyspace.databases.values()
+        )
+
     def settle(self, within_ns: int = 60 * SECOND) -> None:
         """With no fault left: wait until the nodes are of one mind, and compare their bytes."""
         # What a move leaves behind is deleted a few keys at a time.
@@ -356,11 +375,7 @@ class Cluster:
             if self.copies and (next_place(table) or any(each.leaving or each.left for each in table.shards.values())):
                 return False
             agreed = all(len({side.shard.applied.index for side in each if side.shard.is_held}) == 1 for each in sides)
-            # One that rests finds out that it serves when it is asked.
-            served = all(
-                sum(side.shard.raft.leader is not None and (side.serves or side.rests) for side in each) == 1
-                for each in sides
-            )
+            served = all(sum(side.is_in_charge() for side in each) == 1 for each in sides)
             # Also who has nothing of a shard must know where to send its clients' commands.
             known = all(len({side.shard.raft.leader_id for side in each}) == 1 for each in sides)
             # Nobody may have asked the config group anything, and it rests.

@@ -54,6 +54,10 @@ RELAYING = 0.8
 """In how many runs whose slots move clients hand elements from slot to slot."""
 DIVIDING = 0.1
 """In how many runs of one shard it is divided."""
+LEASELESS = 0.08
+"""In how many runs `max-clock-drift` leaves no lease."""
+FIRST_LEASELESS_SEED = 460_500
+"""Earlier seeds have found faults, and tests repeat their runs as they were."""
 
 
 class Outcome(NamedTuple):
@@ -125,8 +129,11 @@ class Run:
             "log_retain_entries": random.choice((0, 3, 10, 100)),
             "busy_reply_threshold": Random(f"{seed}/busy").choice((20, 100, 400)),
         }
+        is_leaseless = has_no_leases(seed)
+        if is_leaseless:
+            settings["max_clock_drift"] = election
         # Without pre-vote, which no real node can turn off, a fast clock has one that cannot win come first for ever.
-        raft_options: dict[str, Any] = {"pre_vote": random.random() < 0.8 or beyond_drift}
+        raft_options: dict[str, Any] = {"pre_vote": random.random() < 0.8 or beyond_drift or is_leaseless}
         if random.random() < 0.3:
             raft_options |= {"max_append_bytes": 200, "max_inflight_appends": 2, "max_committed_bytes_per_ready": 100}
         if copies:
@@ -226,10 +233,12 @@ class Run:
             )  # fmt: skip
         clients.stop()
         cluster.run_until(clients.idle, SETTLE_NS, "a client is never answered")
-        if chaos.evicts:  # where memory is full, and nothing may go, slots wait to be moved
-            for machine in cluster.up():
+        if chaos.evicts:
+            cluster.run_until(cluster.has_evicted, SETTLE_NS, "a leader keeps more keys than maxmemory allows")
+            for machine in cluster.up():  # where memory is full, and nothing may go, slots wait to be moved
                 Asking(cluster, machine, ("CONFIG", "SET", "maxmemory", 0))
         cluster.settle(SETTLE_NS)
+        cluster.run_until(cluster.has_reaped, SETTLE_NS, "a leader keeps keys whose time is over")
         cluster.run_until(cluster.takes_writes, SETTLE_NS, "writes are refused though all disks have room")
         if chaos.checks_time and chaos.wrong_clocks:
             cluster.run_until(chaos.leads_by_a_right_clock, SETTLE_NS, "a node whose wall clock is wrong leads")
@@ -274,6 +283,11 @@ def run(
 def drawn_shards(seed: int) -> int:
     """How many shards a seed has: one, mostly."""
     return Random(f"{seed}/shards").choice((1, 1, 1, 1, 1, 2, 3, 4))
+
+
+def has_no_leases(seed: int) -> bool:
+    """Whether the nodes of a seed allow for so much drift that no leader has a lease."""
+    return seed >= FIRST_LEASELESS_SEED and Random(f"{seed}/leaseless").random() < LEASELESS
 
 
 @contextmanager

@@ -73,6 +73,9 @@ class SettingsChaos:
         self.settings_differ = random.random() < 0.5
         # Without pre-vote one that cannot win, and has the shortest timeout, would come first for ever.
         self.times_differ = random.random() < 0.4 and self._cluster.raft_options.get("pre_vote", True)
+        self._times_ms = dict(TIMES_MS)
+        if self._cluster.settings["max_clock_drift"] >= self._cluster.settings["election_timeout"]:
+            self._times_ms["max_clock_drift"] = (max(TIMES_MS["election_timeout"]),)  # a run without leases stays so
         # (Each shard goes by its own leader's setting: where there are several, all nodes must have the same.)
         self.databases_differ = is_had("databases", is_drawn=random.random() < 0.4) and self._cluster.stays_whole
         self.syncs_differ = self._beyond_disks or random.random() < 0.25
@@ -92,7 +95,7 @@ class SettingsChaos:
         """Give a machine settings of its own, from its next start on."""
         random = self._random
         if self.times_differ:
-            for name, values in TIMES_MS.items():
+            for name, values in self._times_ms.items():
                 machine.settings[name] = random.choice(values)
         if self.databases_differ:
             machine.settings["databases"] = random.choice(DATABASE_COUNTS)
@@ -111,7 +114,7 @@ class SettingsChaos:
         settings = self._cluster.settings
         every = [settings | machine.settings for machine in self._cluster.machines.values()]
         if self.times_differ:
-            return max(TIMES_MS["election_timeout"]), min(TIMES_MS["max_clock_drift"])
+            return max(self._times_ms["election_timeout"]), min(self._times_ms["max_clock_drift"])
         return max(each["election_timeout"] for each in every), min(each["max_clock_drift"] for each in every)
 
     def _some(self) -> Machine | None:
@@ -130,8 +133,8 @@ class SettingsChaos:
             name = random.choice(self.live_names)
             pairs[name] = random.choice((LIVE | MEMORY)[name])
         if self.times_differ and random.random() < 0.5:
-            name = random.choice(list(TIMES_MS))
-            pairs[name.replace("_", "-")] = random.choice(TIMES_MS[name])
+            name = random.choice(list(self._times_ms))
+            pairs[name.replace("_", "-")] = random.choice(self._times_ms[name])
         if pairs.get("read-consistency") == "stale":
             machine.reads_anything = True
         Asking(self._cluster, machine, ("CONFIG", "SET", *[word for pair in pairs.items() for word in pair]))
