@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from redraft.commands.table import CommandTable
     from redraft.node.clocks import Clocks
     from redraft.node.pause import Pause
+    from redraft.settings import Settings
     from redraft.shard.shard import Shard
 
 INTERVAL_MS = 10
@@ -38,6 +39,7 @@ class Host(Protocol):
     governs: bool
     loading: bool
     pause: Pause
+    settings: Settings
     shard: Shard
     steady_ms: int
     table: CommandTable
@@ -48,8 +50,6 @@ class Reaper:
 
     def __init__(self, node: Host) -> None:
         self._node = node
-        self.active = True
-        """Whether it removes keys without being asked (DEBUG SET-ACTIVE-EXPIRE)."""
         self._looked_ms = node.steady_ms
         self._behind: set[int] = set()
         """The databases in which more was due than their last slice holds."""
@@ -96,7 +96,7 @@ class Reaper:
                     self._held[number] = len(database.deadlines)
 
     def _may_reap(self) -> bool:
-        return self._node.governs and self.active and not self._node.pause.in_force
+        return self._node.governs and self._node.settings.active_expire and not self._node.pause.in_force
 
     def _is_under_way(self, number: int) -> bool:
         batch = self._under_way.get(number)

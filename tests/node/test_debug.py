@@ -124,14 +124,18 @@ def test_object_tells_about_a_value(client: Client) -> None:
     assert client("DEBUG OBJECT nosuch") == ReplyError("ERR no such key")
 
 
-def test_set_active_expire_stops_and_starts_the_removal_of_due_keys(world: World, client: Client) -> None:
-    client("DEBUG SET-ACTIVE-EXPIRE 0")
+@pytest.mark.parametrize("off", ["DEBUG SET-ACTIVE-EXPIRE 0", "CONFIG SET active-expire no"])
+@pytest.mark.parametrize("on", ["DEBUG SET-ACTIVE-EXPIRE 1", "CONFIG SET active-expire yes"])
+def test_active_expire_stops_and_starts_the_removal_of_due_keys(
+    world: World, client: Client, off: str, on: str
+) -> None:
+    client(off)
     client("SET a 1 PX 10")
     world.advance(1000)
     world.settle()
     assert client("DBSIZE") == 1
     assert client("GET a") is None
-    client("DEBUG SET-ACTIVE-EXPIRE 1")
+    client(on)
     world.advance(1000)
     world.settle()
     assert client("DBSIZE") == 0

@@ -350,7 +350,7 @@ class Cluster:
             database.is_due(side.clocks.now_ms() - 1000)
             for machine in self._running_members()
             for side in machine.node.sides
-            if side.shard.raft.leader is not None and side.reaper.active
+            if side.shard.raft.leader is not None and side.settings.active_expire
             for database in side.shard.keyspace.databases.values()
         )
 
