@@ -423,7 +423,7 @@ def test_who_is_being_removed_is_heard_as_long_as_that_is_not_committed() -> Non
     fleet.start(3)
     fleet.pass_time(500)
     fleet.cut(1)
-    fleet[3].node.shard.raft.hesitates = True
+    fleet[3].node.shard.raft.successor = NodeId(2)
     fleet.pass_time(5000, paused=(1,))
     assert fleet[2].node.serves
     client = fleet[2].connect()
