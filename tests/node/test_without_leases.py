@@ -159,3 +159,21 @@ def test_a_leader_that_was_replaced_without_knowing_it_reads_nothing_and_removes
     fleet.heal()
     fleet.pass_time(1000)
     assert [world.node.shard.keyspace.database(0).size for world in fleet.worlds.values()] == [len(KEYS)] * 3
+
+
+def test_a_leader_whose_lease_ran_out_while_it_was_paused_exports_nothing() -> None:
+    fleet = Fleet(world=SplitWorld)
+    fleet.elect()
+    side = fleet[1].node.sides[1]
+    side.shard.raft.campaign()
+    side.stir()
+    know_each_other(fleet)
+    fleet.down.add(fleet[1].id)  # its links stay open
+    fleet.pass_time(3000)
+    assert say(fleet, fleet[2].connect(), "SET a v") == [b"OK"]
+    exporter = fleet[1].connect()
+    exporter.ask("REDRAFT EXPORT 2")
+    fleet[1].tick()
+    fleet.down.clear()
+    fleet.pass_time(500)
+    assert "another node leads" in str(exporter.replies())

@@ -102,7 +102,7 @@ def _begin(node: Side, session: Session, side: Side, asked_at: int, looks: int) 
     """Begin the copy once this node serves the shard, or has a read index from after the moment `asked_at`."""
     if session.closed:
         return
-    may_read = side.serves or side.reads.confirmed_as_of > asked_at
+    may_read = side.leadership.permission() is not None or side.reads.confirmed_as_of > asked_at
     if not may_read and side.shard.raft.leader is not None and looks:
         side.stir()
         side.reads.ask_majority()
