@@ -7,6 +7,9 @@ longer than `SLICE_NS`; the next one is proposed when it is applied, at once whi
 `INTERVAL_MS`. Where clients bring more keys with a deadline than that between two slices, a slice holds a quarter more
 than they brought: it takes less time than their writes did, and what is due cannot pile up.
 
+Where `active-expire` is off, only receipts that are due make the leader propose a slice of its own accord: no client
+can delete them, and they count against `once-limit`. That slice also removes expired keys of database 0.
+
 Invariant: a database has one slice under way.
 """
 
@@ -88,7 +91,8 @@ class Reaper:
             if self._is_under_way(number):
                 continue
             # Receipts go with any database's keys.
-            if database.is_due(clock_ms) or (not number and node.shard.keyspace.receipts.is_due(clock_ms)):
+            has_keys_to_remove = node.settings.active_expire and database.is_due(clock_ms)
+            if has_keys_to_remove or (not number and node.shard.keyspace.receipts.is_due(clock_ms)):
                 self.reap(number)
             else:
                 self._behind.discard(number)
@@ -96,7 +100,7 @@ class Reaper:
                     self._held[number] = len(database.deadlines)
 
     def _may_reap(self) -> bool:
-        return self._node.governs and self._node.settings.active_expire and not self._node.pause.in_force
+        return self._node.governs and not self._node.pause.in_force
 
     def _is_under_way(self, number: int) -> bool:
         batch = self._under_way.get(number)

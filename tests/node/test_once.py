@@ -131,6 +131,15 @@ def test_no_more_names_are_remembered_than_the_limit_says() -> None:
     assert client("GET n") == b"2"
 
 
+def test_names_are_forgotten_also_where_active_expire_is_off() -> None:
+    world = World(once_limit=1, once_window=60, active_expire=False)
+    client = world.connect()
+    assert client("REDRAFT ONCE a INCR n") == 1
+    world.advance(61_000)
+    world.settle()
+    assert client("REDRAFT ONCE b INCR n") == 2
+
+
 def test_names_take_memory_and_need_room() -> None:
     world = World()
     client = world.connect()
