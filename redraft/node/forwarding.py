@@ -135,6 +135,10 @@ class Forwarding:
         """Whether nobody waits for an answer."""
         return not self._requests
 
+    def waits_for_last_word(self) -> bool:
+        """Whether a request waits for a former leader's answer. Only `tick` ends that wait if none comes."""
+        return any(request.last_word_ns for request in self._requests.values())
+
     def forward(self, request: ForwardedRequest) -> None:
         """Have the leader execute commands; their session does nothing else until they are answered. They leave with
         the tick: nothing is answered before whoever passes them on is done with the session."""

@@ -90,6 +90,8 @@ class Asks(Protocol):
     @property
     def is_idle(self) -> bool: ...
 
+    def waits_for_last_word(self) -> bool: ...
+
 
 class Ticks(Protocol):
     """Raft's clock, which may sleep."""
@@ -229,7 +231,8 @@ class Resting:
         raft = side.shard.raft
         # A follower rests with its leader whatever level it knows of: its own table may be behind.
         may_begin = self._node.config.table.level >= (RESTING if side.place else ALL_RESTING)
-        if raft.rests and side.idle_ticks == 1:  # it got work after the rest was announced
+        if raft.rests and (side.idle_ticks == 1 or side.forwarding.waits_for_last_word()):
+            # It got work after the rest was announced, or it has a timeout, which would not run during the rest.
             raft.wake(self._node.monotonic_ms(), 0)
         elif raft.rests and raft.leader_id in self._silent:  # it fell silent while this member waited for its disk
             raft.wake(self._node.monotonic_ms(), 0, self._election_ticks())

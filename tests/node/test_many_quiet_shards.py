@@ -20,8 +20,9 @@ from redraft.node.links import PulseLink
 from redraft.node.peers import Frame
 from redraft.node.process_facts import NoProcess
 from redraft.node.pulse import Belief, Pulse, encode_pulse
-from redraft.node.resting import IDLE_TICKS, TURN_TICKS
+from redraft.node.resting import IDLE_TICKS, LEAST_IDLE_TICKS, TURN_TICKS
 from redraft.node.rota import AT_A_TIME, Rota
+from redraft.shard.shard import UNKNOWN_OUTCOME
 from redraft.slots import in_ranges
 from support.fleet import RAFT_TICK_MS, Fleet, say
 from support.shards import SplitWorld, know_each_other
@@ -164,6 +165,25 @@ def test_many_shards_whose_leader_is_lost_all_have_another_within_two_seconds() 
     fleet.kill(2)
     fleet.pass_time(2000)
     assert {side.shard.raft.leader_id for node in (1, 3) for side in fleet[node].node.sides} == {1, 3}
+
+
+@pytest.mark.parametrize("node", [2, 3])
+def test_a_write_that_went_to_a_silent_leader_is_answered_although_its_shard_rests_soon(node: int) -> None:
+    fleet = Fleet(world=SplitWorld)
+    fleet.elect()
+    side = fleet[1].node.sides[1]
+    side.shard.raft.campaign()
+    side.stir()
+    know_each_other(fleet)
+    for world in fleet.worlds.values():  # as where a thousand are awake
+        world.node.resting.patience_ticks, world.node.resting.many_awake = LEAST_IDLE_TICKS, 1
+    client = fleet[node].connect()
+    assert say(fleet, client, "SET a v") == [b"OK"]
+    fleet.down.add(fleet[1].id)  # its links stay open
+    client.ask("SET a w")
+    fleet.pass_time(4000)
+    assert [str(reply) for reply in client.replies()] == [UNKNOWN_OUTCOME]
+    assert fleet[node].node.sides[1].rests
 
 
 def test_the_clocks_of_a_frame_cost_each_shard_the_same_however_many_are_awake() -> None:
