@@ -356,7 +356,7 @@ _LIVE = (
 
     _row(EXPIRY, "active-expire", _YES_NO, "yes",
          "Remove keys past their time although nobody reads them. When off they are hidden from reads but keep their "
-         "memory."),
+         "memory, but for those of database 0 that go with the receipts of REDRAFT ONCE."),
     _row(EXPIRY, "hz", Int(0, clamp=(1, 500)), "10",
          "How often a second background work looks whether there is something to do."),
 

@@ -135,9 +135,9 @@ class Forwarding:
         """Whether nobody waits for an answer."""
         return not self._requests
 
-    def waits_for_last_word(self) -> bool:
-        """Whether a request waits for a former leader's answer. Only `tick` ends that wait if none comes."""
-        return any(request.last_word_ns for request in self._requests.values())
+    def needs_ticks(self) -> bool:
+        """Whether a request is held, or waits for a former leader's answer: it may be only `tick` that ends that."""
+        return bool(self.held) or any(request.last_word_ns for request in self._requests.values())
 
     def forward(self, request: ForwardedRequest) -> None:
         """Have the leader execute commands; their session does nothing else until they are answered. They leave with

@@ -11,7 +11,7 @@ server runs it in a thread and calls its end back on the node's own thread.
 
 A tick visits the sides that have work, not all: those that a command, another node's message or a timer has *stirred*,
 as long as anything is left to be done there. A read that is answered at once stirs nobody. What else stirs nobody (a
-client that goes) is seen to with the next Raft tick, which stirs all; at the first side, with the next millisecond.
+client that goes) is seen to with the side's turn in a Raft tick; at the first side, with the next millisecond.
 
 Invariants (`check`): every session with ready replies is in `Desk.outgoing`; `plain` is true exactly while the node
 does not load, is not paused, and has no monitors.

@@ -300,6 +300,10 @@ class Reads:
             if found.ticks >= PATIENCE_TICKS:
                 self._drop(found)
 
+    def needs_ticks(self) -> bool:
+        """Whether reads wait for an answer, which only `tick` gives up."""
+        return bool(self._rounds)
+
     def _drop(self, found: Round) -> None:
         del self._rounds[found.number]
         if found.number == self._open_question:

@@ -79,9 +79,11 @@ class Work(Protocol):
 
 
 class Hears(Protocol):
-    """Knows how long a shard's leader has been silent."""
+    """Knows how long a shard's leader has been silent, and whether reads wait for it."""
 
     def on_alive(self, silent_ms: int) -> None: ...
+
+    def needs_ticks(self) -> bool: ...
 
 
 class Asks(Protocol):
@@ -90,7 +92,7 @@ class Asks(Protocol):
     @property
     def is_idle(self) -> bool: ...
 
-    def waits_for_last_word(self) -> bool: ...
+    def needs_ticks(self) -> bool: ...
 
 
 class Ticks(Protocol):
@@ -231,7 +233,7 @@ class Resting:
         raft = side.shard.raft
         # A follower rests with its leader whatever level it knows of: its own table may be behind.
         may_begin = self._node.config.table.level >= (RESTING if side.place else ALL_RESTING)
-        if raft.rests and (side.idle_ticks == 1 or side.forwarding.waits_for_last_word()):
+        if raft.rests and (side.idle_ticks == 1 or side.forwarding.needs_ticks() or side.reads.needs_ticks()):
             # It got work after the rest was announced, or it has a timeout, which would not run during the rest.
             raft.wake(self._node.monotonic_ms(), 0)
         elif raft.rests and raft.leader_id in self._silent:  # it fell silent while this member waited for its disk

@@ -167,8 +167,8 @@ def test_many_shards_whose_leader_is_lost_all_have_another_within_two_seconds() 
     assert {side.shard.raft.leader_id for node in (1, 3) for side in fleet[node].node.sides} == {1, 3}
 
 
-@pytest.mark.parametrize("node", [2, 3])
-def test_a_write_that_went_to_a_silent_leader_is_answered_although_its_shard_rests_soon(node: int) -> None:
+def resting_soon() -> Fleet:
+    """Three nodes, of which the first leads the shard of the key `a`."""
     fleet = Fleet(world=SplitWorld)
     fleet.elect()
     side = fleet[1].node.sides[1]
@@ -177,6 +177,22 @@ def test_a_write_that_went_to_a_silent_leader_is_answered_although_its_shard_res
     know_each_other(fleet)
     for world in fleet.worlds.values():  # as where a thousand are awake
         world.node.resting.patience_ticks, world.node.resting.many_awake = LEAST_IDLE_TICKS, 1
+    return fleet
+
+
+def test_a_read_whose_question_is_lost_is_answered_although_its_shard_rests_soon() -> None:
+    fleet = resting_soon()
+    client = fleet[2].connect()
+    assert say(fleet, client, "SET a v") == [b"OK"]
+    with mock.patch.object(fleet[2].node.peers, "ask_read_index") as lost:
+        client.ask("GET a")
+        fleet.pass_time(2000)
+    assert (lost.call_count, client.replies()) == (1, [b"v"])
+
+
+@pytest.mark.parametrize("node", [2, 3])
+def test_a_write_that_went_to_a_silent_leader_is_answered_although_its_shard_rests_soon(node: int) -> None:
+    fleet = resting_soon()
     client = fleet[node].connect()
     assert say(fleet, client, "SET a v") == [b"OK"]
     fleet.down.add(fleet[1].id)  # its links stay open

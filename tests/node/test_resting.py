@@ -511,6 +511,7 @@ def test_a_read_that_waits_at_a_resting_follower_follows_its_slot(
     assert say(fleet, writer, f"SET {key} new") == [b"OK"]
     assert say(fleet, reader, f"GET {key}") == []
     fleet.pass_time(RAFT_TICK_MS)
+    monkeypatch.setattr(follower.reads, "needs_ticks", lambda: False)  # the answer must be right even without that
     deliver(until_the_rest)
     fleet.pass_time(RAFT_TICK_MS)
     assert follower.rests
