@@ -124,7 +124,12 @@ class DirectoryChaos:
             self._take_turn(twin, machine, self._random.choice((1, 3)), then)
             return True
 
-        def end(_: object) -> None:
+        excused_ns = max(each.held_up_ns() for each in others)  # one that is held up tells no copy to stop
+
+        def end(is_last_look: object) -> None:
+            if twin.up and excused_ns and not is_last_look:
+                cluster.events.after(excused_ns, end, True)
+                return
             self.copied = None
             require(not twin.up, f"a copy of the directory of node {machine.id} still runs beside it")
             stays = not machine.outcast or machine.id not in cluster.members()

@@ -342,3 +342,19 @@ def test_no_copy_is_started_beside_a_node_that_is_held_up_for_seconds(has_begun:
         machines = [machine for machine in machines if not machine.slow_ns]
     with mock.patch.object(chaos, "_some", return_value=machines[0]):
         assert not chaos._start_copy(lambda _: None)
+
+
+def test_a_copy_may_run_for_as_long_as_the_node_that_would_refuse_it_is_held_up() -> None:
+    """Seed 460900."""
+    shell = Shell()
+    shell.line("cluster 2")
+    shell.line("until leader")
+    shell.line("run 2000")
+    cluster, ended = shell.cluster, mock.Mock()
+    chaos = Chaos(cluster, Clients(cluster, 0, SECOND), Random(1))
+    copied, other = cluster.up()
+    other.next_stall_ns = 9 * SECOND
+    with mock.patch.object(chaos, "_some", return_value=copied):
+        assert chaos._start_copy(ended)
+    cluster.run(20 * SECOND)
+    assert (ended.call_count, cluster.up()) == (1, [copied, other])
