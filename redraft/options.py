@@ -355,8 +355,8 @@ _LIVE = (
          "Minutes after which the frequency counter of an unused key falls by one; 0 never."),
 
     _row(EXPIRY, "active-expire", _YES_NO, "yes",
-         "Remove keys past their time although nobody reads them. When off they are hidden from reads but keep their "
-         "memory, but for those of database 0 that go with the receipts of REDRAFT ONCE."),
+         "Remove keys past their time although nobody reads them. When off they are hidden from reads, and stay until "
+         "a command names an expired key of their database or, in database 0, until receipts of REDRAFT ONCE expire."),
     _row(EXPIRY, "hz", Int(0, clamp=(1, 500)), "10",
          "How often a second background work looks whether there is something to do."),
 

@@ -100,6 +100,7 @@ class Host(Protocol):
     reads: Reads
     redirect: Redirect
     resolver: Resolver
+    rests: bool
     room: Room
     place: int
     router: Router
@@ -111,6 +112,8 @@ class Host(Protocol):
 
     @property
     def id(self) -> NodeId: ...
+
+    def stir(self) -> None: ...
 
 
 class Forwarding:
@@ -175,6 +178,8 @@ class Forwarding:
         request.to = NO_NODE
         request.round = request.last_word_ns = 0
         self.held[request.session.id] = request
+        if self._node.rests:  # it may have begun to while the request was under way
+            self._node.stir()
 
     def tick(self) -> None:
         """A Raft tick: what was held back for too long is given up, and so is what is not answered after all."""

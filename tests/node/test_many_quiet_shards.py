@@ -25,7 +25,7 @@ from redraft.node.rota import AT_A_TIME, Rota
 from redraft.shard.shard import UNKNOWN_OUTCOME
 from redraft.slots import in_ranges
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import SplitWorld, know_each_other
+from support.shards import SplitWorld, fleet_of_two_shards, know_each_other
 
 FEW, MANY = 2 * AT_A_TIME, 6 * AT_A_TIME
 SOURCES = str(Path(redraft.__file__).parent)
@@ -169,12 +169,7 @@ def test_many_shards_whose_leader_is_lost_all_have_another_within_two_seconds() 
 
 def resting_soon() -> Fleet:
     """Three nodes, of which the first leads the shard of the key `a`."""
-    fleet = Fleet(world=SplitWorld)
-    fleet.elect()
-    side = fleet[1].node.sides[1]
-    side.shard.raft.campaign()
-    side.stir()
-    know_each_other(fleet)
+    fleet = fleet_of_two_shards()
     for world in fleet.worlds.values():  # as where a thousand are awake
         world.node.resting.patience_ticks, world.node.resting.many_awake = LEAST_IDLE_TICKS, 1
     return fleet
@@ -200,6 +195,20 @@ def test_a_write_that_went_to_a_silent_leader_is_answered_although_its_shard_res
     fleet.pass_time(4000)
     assert [str(reply) for reply in client.replies()] == [UNKNOWN_OUTCOME]
     assert fleet[node].node.sides[1].rests
+
+
+def test_a_read_that_is_held_after_its_shard_has_begun_to_rest_is_answered() -> None:
+    fleet = fleet_of_two_shards()
+    client, side = fleet[2].connect(), fleet[2].node.sides[1]
+    assert say(fleet, client, "SET a v") == [b"OK"]
+    fleet.pass_time(1500)
+    fleet.cuts.add((fleet[2].id, fleet[1].id))  # the leader is still heard
+    client.ask("GET a")
+    fleet.pass_time(1500)
+    assert (side.rests, client.replies()) == (True, [])
+    fleet._break(fleet[2].id, fleet[1].id)
+    fleet.pass_time(6000)
+    assert [str(reply).split()[0] for reply in client.replies()] == ["CLUSTERDOWN"]
 
 
 def test_the_clocks_of_a_frame_cost_each_shard_the_same_however_many_are_awake() -> None:

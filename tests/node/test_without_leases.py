@@ -7,7 +7,7 @@ import pytest
 from redraft.node import balance, splitting
 from redraft.node.splitting import BUSY_LOOKS
 from support.fleet import RAFT_TICK_MS, Fleet, say
-from support.shards import SplitWorld, WorldOfOne, finish_moves, know_each_other
+from support.shards import SplitWorld, WorldOfOne, finish_moves, fleet_of_two_shards, know_each_other
 
 KEYS = [f"key-{number}" for number in range(40)]
 LOOK_TICKS = 10
@@ -162,12 +162,7 @@ def test_a_leader_that_was_replaced_without_knowing_it_reads_nothing_and_removes
 
 
 def test_a_leader_whose_lease_ran_out_while_it_was_paused_exports_nothing() -> None:
-    fleet = Fleet(world=SplitWorld)
-    fleet.elect()
-    side = fleet[1].node.sides[1]
-    side.shard.raft.campaign()
-    side.stir()
-    know_each_other(fleet)
+    fleet = fleet_of_two_shards()
     fleet.down.add(fleet[1].id)  # its links stay open
     fleet.pass_time(3000)
     assert say(fleet, fleet[2].connect(), "SET a v") == [b"OK"]

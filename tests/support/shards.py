@@ -111,3 +111,14 @@ def finish_moves(fleet: Fleet) -> None:
             fleet.pass_time(10 * RAFT_TICK_MS)
             return
     raise AssertionError("a move has no end")
+
+
+def fleet_of_two_shards() -> Fleet:
+    """Three nodes and two shards, both led by the first node; the key `a` is in the second shard."""
+    fleet = Fleet(world=SplitWorld)
+    fleet.elect()
+    side = fleet[1].node.sides[1]
+    side.shard.raft.campaign()
+    side.stir()
+    know_each_other(fleet)
+    return fleet
