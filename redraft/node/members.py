@@ -170,9 +170,8 @@ class Members:
         """The group by which the nodes are judged: the first shard's, or, if not all nodes hold that, the config
         group."""
         node = self._node
-        return (
-            (node.config.group, node.config.raft) if node.config.table.copies else (node.shard.group, node.shard.raft)
-        )
+        copies = node.config.table.copies if node.config.table.nodes else self.first_copies
+        return (node.config.group, node.config.raft) if copies else (node.shard.group, node.shard.raft)
 
     def statuses(self) -> list[MemberStatus]:
         """The status of each member, in the order of their ids."""

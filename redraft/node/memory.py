@@ -369,7 +369,9 @@ class Memory:
             return
         heard = [told for peer, told in answers.items() if peer in others]
         ends = [told.log_end for told in heard if not (told.has_left if most_forgot else told.forgetful)]
-        if most_forgot:
+        # Who goes on unheard takes its log for the first: it may have led by that, and be the only one here to have it.
+        may_stand = most_forgot or (not has_all and raft.log_end() > max(ends, default=Position()))
+        if may_stand:
             ends.append(raft.log_end())
         floor = max(ends, default=Position())
         if not raft.has_recollected and most_forgot and floor != Position():
@@ -377,7 +379,7 @@ class Memory:
             self._say_what_is_lost(group, floor, is_remembered=is_remembered)
         if not raft.has_recollected and group in self._lives.put_back:
             raft.outwait_leases()
-        raft.recollect(floor, max((told.term for told in heard), default=raft.term), may_stand=most_forgot)
+        raft.recollect(floor, max((told.term for told in heard), default=raft.term), may_stand=may_stand)
 
     def _has_waited(self, group: GroupId, raft: RaftNode) -> bool:
         """Whether this node has waited long enough for the absent voters."""

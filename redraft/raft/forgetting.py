@@ -39,6 +39,12 @@ reported (`node.memory`).
 Members come and go meanwhile. A member that was taken out lets go of its log, and keeps how far that went and who voted
 then, which it tells: else nobody might name a voter that came later. And if it is let in again by an older snapshot, by
 whose configuration it votes still, it votes for nobody whose log is worse than the one that it had (`raft.member`).
+A learner votes as soon as the entry that says so is in its log. So half of an even number of voters, all forgetful
+later, may have committed something with a learner of whose vote no other voter knows: there, learners are heard too.
+
+A member whose log is new to it counts as forgetful, in case it has lost an earlier one, but waits for a majority only.
+It may have led by its new log before it has stopped; so if it goes on without having heard all, that log counts, and it
+may stand by it.
 
 What this leaves out: a voter that never answers again keeps a forgetful one from being whole until it is removed, and
 that is committed without the forgetful one; the others go on without both of them as long as they are a majority.

@@ -769,12 +769,15 @@ class RaftNode:
 
     def _is_good_log(self, message: Vote) -> bool:
         """Whether a candidate's log is at least as up to date as this one (paper, section 5.4.1), and as the one that
-        this member had before it was taken out. A forgetful member compares with its floor instead of its own log."""
+        this member had before it was taken out. A forgetful member compares with its floor; and with its own log only
+        if it may stand, for it may have led since the floor was set."""
         end = Position(message.last_term, message.last_index)
         if end < self.had:
             return False
-        if self.forgetful:
-            return self._forgetting.may_vote_for(end)
+        if not self._forgetting.may_vote_for(end):
+            return False
+        if self.forgetful and not self._forgetting.may_stand:
+            return True
         return self._log.is_up_to_date(message.last_index, message.last_term)
 
     def _on_vote_reply(self, message: VoteReply) -> None:

@@ -860,3 +860,39 @@ def test_a_leader_whose_table_has_one_shard_still_takes_no_write_for_slots_that_
         fleet.settle()
     assert answers(fleet, client) == [b"OK"]
     assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
+
+
+def test_who_led_a_new_shard_and_stopped_before_it_had_noted_that_elects_nobody_who_lacks_its_entries() -> None:
+    """It still takes its log for new when it is back, and the only other node that has the write is down (seed
+    461895)."""
+    fleet = Fleet(3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet.elect()
+    know_each_other(fleet)
+    with mock.patch.object(fleet[2].node.memory, "_become_whole"):
+        assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
+        run(fleet, 8000)
+        assert fleet[2].node.sides[1].is_in_charge()
+        key = next(key for key in KEYS if fleet[1].node.slot_map.places[key_slot(key.encode())] == 1)
+        fleet.cut(1)
+        assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
+        fleet.kill(2)
+    fleet.kill(3)
+    fleet.heal()
+    fleet.start(2)
+    assert fleet[2].node.sides[1].shard.raft.forgetful
+    run(fleet, 30_000)
+    assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
+
+
+def test_the_first_leader_of_a_shard_sets_its_time_by_the_clocks_of_all_nodes() -> None:
+    """Two of the shard's three nodes have wrong clocks, and the cluster has no table yet (seed 462101)."""
+    fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS)
+    for node in (1, 3):
+        fleet[node].clock.wall_ms -= 60_000
+    fleet.pass_time(3 * RAFT_TICK_MS)
+    side = fleet[2].node.sides[0]
+    side.shard.raft.campaign()
+    fleet.settle()
+    assert side.shard.raft.leader is not None
+    assert not fleet[2].node.config.table.nodes
+    assert side.clocks.now_ms() == fleet[2].clock.now_ms()

@@ -5,12 +5,14 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from unittest import mock
 
 import pytest
 
 from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
 from redraft.node.clock_words import ClockWord
 from redraft.node.peers import Peers
+from redraft.node.placing import Placing
 from redraft.raft.log import Gap
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
 from support.fleet import Fleet, say
@@ -584,3 +586,31 @@ def test_a_leader_that_drops_an_entry_leads_no_more_and_gets_it_from_the_next() 
     fleet.pass_time(3000)
     all_alike(fleet)
     read_all(fleet, "a", 1)
+
+
+def test_of_two_voters_the_one_that_forgot_hears_the_learner_that_it_may_have_made_a_third() -> None:
+    """Nodes 1 and 3 are a majority of three as soon as they have the entry that lets node 3 vote (seed 460986)."""
+    fleet = Fleet(3, auto_rebalance=False)
+    fleet.elect(1)
+    raft = fleet[1].node.shard.raft
+    with mock.patch.object(Placing, "tick"):
+        raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(3)),), b"0"))
+        write(fleet, "a", 10)
+        fleet.pass_time(300)
+        put_back = fleet[1].copy()
+        write(fleet, "a", 10)
+        fleet.pass_time(300)
+        fleet.cut(2)
+        raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_VOTER, NodeId(3)),), b"0"))
+        write(fleet, "b", 10)
+        fleet.kill(1)
+        fleet.kill(3)
+        put_back()
+        fleet.heal()
+        fleet.start(1)
+        fleet.pass_time(20_000)
+        assert not any(fleet[node].node.serves for node in (1, 2))
+        assert "shard 1: had been at entry" in fleet[1].node.memory.status()
+        fleet.start(3)
+        fleet.pass_time(10_000)
+        read_all(fleet, "b", 10)

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 
 from redraft.ids import NodeId
 from sim.asking import Asking
-from sim.events import SECOND
+from sim.events import MS, SECOND
 from sim.invariants import require
 
 if TYPE_CHECKING:
@@ -28,7 +28,9 @@ if TYPE_CHECKING:
 ASK_AGAIN_NS = 3 * SECOND
 MISSED_NS = 5 * SECOND
 COPY_NS = 8 * SECOND
-"""How long a copy of a directory may run at most."""
+"""How long a copy of a directory may run at most, by the ticks of the other nodes,"""
+MOST_COPY_NS = 60 * SECOND
+"""and in true time."""
 MOST_NODES = 5
 TURN_NS = 60 * SECOND
 """How long a copy that stands in, or its original, may take to catch up."""
@@ -124,11 +126,16 @@ class DirectoryChaos:
             self._take_turn(twin, machine, self._random.choice((1, 3)), then)
             return True
 
-        excused_ns = max(each.held_up_ns() for each in others)  # one that is held up tells no copy to stop
+        # A node measures in its own ticks how long a copy has run, and one that is held up or crowded has few of those.
+        doors = [(each, each.node.door, each.node.door.now) for each in others]
+        latest_ns = cluster.events.now_ns + MOST_COPY_NS
 
-        def end(is_last_look: object) -> None:
-            if twin.up and excused_ns and not is_last_look:
-                cluster.events.after(excused_ns, end, True)
+        def end(_: object) -> None:
+            ticked_ns = [
+                (door.now - at) * each.node.settings.heartbeat_interval * MS for each, door, at in doors if each.up
+            ]
+            if twin.up and min(ticked_ns, default=COPY_NS) < COPY_NS and cluster.events.now_ns < latest_ns:
+                cluster.events.after(SECOND, end)
                 return
             self.copied = None
             require(not twin.up, f"a copy of the directory of node {machine.id} still runs beside it")

@@ -77,8 +77,8 @@ MUTATIONS = (
         ("raft/following.py", "not (message.commit_term and log.contradicts(commit, message.commit_term))", "True"),
     )),
     Mutation("forgetful-votes", "a member that knows that it has forgotten something votes by its own log", (
-        ("raft/member.py", "        if self.forgetful:\n            return self._forgetting.may_vote_for",
-         "        if False:\n            return self._forgetting.may_vote_for"),
+        ("raft/member.py", "if not self._forgetting.may_vote_for(end):", "if False:"),
+        ("raft/member.py", "if self.forgetful and not self._forgetting.may_stand:", "if False:"),
     )),
     Mutation("forgetful-is-believed", "nobody looks whether a node comes back with less than it had promised", (
         ("node/others.py", "if told.forgetful or has_forgotten(standing.starts, group, known):", "if told.forgetful:"),
