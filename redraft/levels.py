@@ -16,7 +16,8 @@ shard owns which slots (`node.settling`), and shards that rest (`node.resting`).
 values that move in portions (`node.move_parts`). A node that knows level 13 is told the members' incarnations when it
 joins (`node.membership`). Level 14 has checksums in the entries of each node's log (`storage.log_records`).
 Level 15 has moves that bring keys in bulk, and do not send them to nodes that have them (`node.abridging`). Level 16
-has a first shard and a config group that rest, too (`node.resting`).
+has a first shard and a config group that rest, too (`node.resting`). Level 17 adds a voter to an even number of them by
+a joint configuration (`raft.membership`).
 """
 
 FIRST = 1
@@ -38,5 +39,6 @@ INCARNATIONS = 13
 LOG_CHECKSUMS = 14
 BULKS = 15
 ALL_RESTING = 16
-NEWEST = 16
+WITNESSES = 17
+NEWEST = 17
 """What this version knows."""

@@ -222,10 +222,8 @@ class Membership:
         if raft.conf.is_voter(number):
             raise CommandError(f"ERR node {number} is a voter already")
         try:
-            change = ConfChange(
-                (MemberChange(ChangeKind.ADD_VOTER, number),), self._node.placing.table_version(self._node.sides[0])
-            )
-            index = raft.change_members(change)
+            change = ConfChange((MemberChange(ChangeKind.ADD_VOTER, number),))
+            index = self._node.placing.change_members(self._node.sides[0], raft, change)
         except NotLeaderError as error:
             raise CommandError(f"CLUSTERDOWN {error}") from error
         except RaftError as error:

@@ -36,7 +36,7 @@ The file is long because there are many ways to find out that something was forg
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -199,7 +199,8 @@ class Memory:
         for group, raft in self._rafts():
             if not raft.is_alone:
                 lives.put_back.add(int(group))
-                lives.forgotten.setdefault(group, Remembered(number=lives.number, position=ends[group]))
+                if lives.forgotten.get(group, NEW) == NEW:  # a log that was new when the copy was made is so no more
+                    lives.forgotten[group] = Remembered(number=lives.number, position=ends[group])
 
     def _rafts(self) -> Sequence[Group]:
         return all_groups(self._node)
@@ -361,8 +362,11 @@ class Memory:
         others -= gone | {raft.id}
         forgetful = {raft.id, *(peer for peer, told in answers.items() if told.forgetful)}
         most_forgot = all(2 * len(forgetful.intersection(half)) > len(half) for half in halves)
-        has_all = others <= answers.keys()
         has_most = 2 * (len(others & answers.keys()) + 1) > len(others) + 1
+        if not gone.isdisjoint(self._newest_voters(raft, answers.values())):
+            # A node that is gone cannot name those who came after it, so any node may have.
+            others |= self._all_nodes(answers) - gone - {raft.id}
+        has_all = others <= answers.keys()
         may_go_on = most_forgot or (has_most and self._lives.forgotten[group] == NEW)
         self._awaited[group] = sorted(others - answers.keys())
         if not has_all and not (may_go_on and self._has_waited(group, raft)):
@@ -380,6 +384,17 @@ class Memory:
         if not raft.has_recollected and group in self._lives.put_back:
             raft.outwait_leases()
         raft.recollect(floor, max((told.term for told in heard), default=raft.term), may_stand=may_stand)
+
+    @staticmethod
+    def _newest_voters(raft: RaftNode, answers: Iterable[GroupStanding]) -> Iterable[NodeId]:
+        """The voters by the best log of a member that remembers; by this node's own if no such member was heard."""
+        remembering = [told for told in answers if told.voters and not told.forgetful]
+        return max(remembering, key=lambda told: told.log_end).voters if remembering else voters_of(raft)
+
+    def _all_nodes(self, peers: Iterable[NodeId]) -> set[NodeId]:
+        """The nodes of the cluster, as far as this node and some others know."""
+        told = (self._answer(peer, CONFIG_GROUP) for peer in peers)
+        return {*self._node.config.table.nodes}.union(*(each.voters for each in told if each is not None))
 
     def _has_waited(self, group: GroupId, raft: RaftNode) -> bool:
         """Whether this node has waited long enough for the absent voters."""

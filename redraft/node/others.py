@@ -344,9 +344,5 @@ def _groups_of(node: Host, sides: Sequence[HasShard]) -> list[Group]:
 
 
 def voters_of(raft: RaftNode) -> set[NodeId]:
-    """Those who may vote in a group, for all that a member knows: its voters, with those that a change takes out which
-    is not known to be committed; and beside an even number of voters the learners, since half of the voters and one
-    learner can commit that this one votes (`raft.forgetting`)."""
-    conf = raft.conf
-    voters = {node for each in (conf, raft.applied_conf) for half in (each.voters, each.outgoing) for node in half}
-    return voters.union(conf.learners) if len(conf.voters) % 2 == 0 else voters
+    """The voters of a group, with those that a change takes out which is not known to be committed."""
+    return {node for conf in (raft.conf, raft.applied_conf) for half in (conf.voters, conf.outgoing) for node in half}

@@ -37,11 +37,11 @@ from redraft.cluster.plan import next_place
 from redraft.cluster.records import NodeRecord, ShardRecord
 from redraft.cluster.words import change_in_words, members_in_words
 from redraft.errors import CommandError
-from redraft.ids import NO_NODE, GroupId, NodeId, Term, group_name
-from redraft.levels import FIRST, REPLICAS
+from redraft.ids import NO_NODE, GroupId, Index, NodeId, Term, group_name
+from redraft.levels import FIRST, REPLICAS, WITNESSES
 from redraft.node.rota import Rota
 from redraft.raft.errors import RaftError
-from redraft.raft.membership import ChangeKind, ConfChange, MemberChange, changed
+from redraft.raft.membership import ChangeKind, ConfChange, MemberChange, changed, with_witnesses
 from redraft.raft.messages import ConfState
 from redraft.raft.progress import ProgressState
 
@@ -470,7 +470,7 @@ class Placing:
         raft = side.shard.raft
         stays = MemberChange(ChangeKind.ADD_VOTER, raft.conf.voters[0])
         try:
-            raft.change_members(ConfChange((stays,), self.table_version(side)))
+            self.change_members(side, raft, ConfChange((stays,)))
         except RaftError as error:
             log.debug("the table's version is not recorded for now: %s", error)
 
@@ -518,9 +518,14 @@ class Placing:
             and node not in self._node.config.table.leaving()
         ]
 
-    def table_version(self, side: HasShard) -> bytes:
-        """The table version that a membership change carries."""
-        return b"%d" % max(self._node.config.table.version, side.shard.applied.table_version)
+    def change_members(self, side: HasShard, raft: RaftNode, change: ConfChange) -> Index:
+        """Propose a change of a group that is led here, with the version of the table that it goes by. Returns the
+        index of its entry. Raises RaftError."""
+        table = self._node.config.table
+        if table.level >= WITNESSES:
+            change = with_witnesses(raft.conf, change)
+        version = max(table.version, side.shard.applied.table_version)
+        return raft.change_members(structs.replace(change, context=b"%d" % version))
 
     def _is_answered(self, raft: RaftNode) -> bool:
         """Whether this node leads a group, and a majority has answered it lately. To wait for a lease instead would be
@@ -543,7 +548,7 @@ class Placing:
                 raft.on_asked()  # nobody answers a leader that rests
                 self.look_soon()
             elif step is not None:
-                raft.change_members(structs.replace(step, context=self.table_version(side)))
+                self.change_members(side, raft, step)
                 group = self._node.config.group if raft is self._node.config.raft else side.shard.group
                 log.info("%s: %s", group_name(group), members_in_words(step))
         except RaftError as error:

@@ -39,8 +39,9 @@ reported (`node.memory`).
 Members come and go meanwhile. A member that was taken out lets go of its log, and keeps how far that went and who voted
 then, which it tells: else nobody might name a voter that came later. And if it is let in again by an older snapshot, by
 whose configuration it votes still, it votes for nobody whose log is worse than the one that it had (`raft.member`).
-A learner votes as soon as the entry that says so is in its log. So half of an even number of voters, all forgetful
-later, may have committed something with a learner of whose vote no other voter knows: there, learners are heard too.
+A node that has left the cluster names nobody any more: where the best log that is remembered still has it for a voter,
+all nodes of the cluster are heard. And each new voter is known to a majority of the old ones before anything rests on
+it, since one that is added to an even number comes by a joint configuration (`raft.membership`).
 
 A member whose log is new to it counts as forgetful, in case it has lost an earlier one, but waits for a majority only.
 It may have led by its new log before it has stopped; so if it goes on without having heard all, that log counts, and it

@@ -5,6 +5,10 @@ everything else goes through a joint configuration, which is left by an entry of
 counts from the moment its entry is in the log, committed or not (section 4.1); an entry that gives way to another
 leader's takes its configuration with it. (A member that went by what it has applied could, after a leader has removed
 itself, wait for the vote of one that votes no more.)
+
+Majorities that overlap are not enough where members may forget (`raft.forgetting`). Half of an even number of voters
+and a new one are a majority at once; if that half forgets, none of the old voters knows of the one that remembers. So
+such a change can ask for a joint configuration, too (`with_witnesses`).
 """
 
 from __future__ import annotations
@@ -41,6 +45,8 @@ class ConfChange(msgspec.Struct, frozen=True, array_like=True):
     changes: tuple[MemberChange, ...] = ()
     context: bytes = b""
     """The state machine's: opaque to Raft."""
+    is_joint: bool = False
+    """Whether it goes through a joint configuration even if it changes one voter only."""
 
 
 LEAVE_JOINT = ConfChange()
@@ -79,7 +85,7 @@ def changed(conf: ConfState, change: ConfChange) -> ConfState:
             raise InvalidChangeError(f"node {member.node} is not a member")
     if not voters:
         raise InvalidChangeError("a group cannot be without voters")
-    if len(voters ^ set(conf.voters)) <= 1:
+    if len(voters ^ set(conf.voters)) <= 1 and not change.is_joint:
         return ConfState(_sorted(voters), (), _sorted(learners))
     return ConfState(
         voters=_sorted(voters),
@@ -89,6 +95,14 @@ def changed(conf: ConfState, change: ConfChange) -> ConfState:
         learners_next=_sorted(learners & set(conf.voters)),
         auto_leave=True,
     )
+
+
+def with_witnesses(conf: ConfState, change: ConfChange) -> ConfChange:
+    """The same change, made so that a majority of the present voters must know of each new one. Raises
+    InvalidChangeError."""
+    if len(conf.voters) % 2 == 0 and len(changed(conf, change).voters) > len(conf.voters):
+        return msgspec.structs.replace(change, is_joint=True)
+    return change
 
 
 def _left(conf: ConfState) -> ConfState:

@@ -896,3 +896,62 @@ def test_the_first_leader_of_a_shard_sets_its_time_by_the_clocks_of_all_nodes() 
     assert side.shard.raft.leader is not None
     assert not fleet[2].node.config.table.nodes
     assert side.clocks.now_ms() == fleet[2].clock.now_ms()
+
+
+def test_who_has_forgotten_hears_who_took_the_place_of_a_node_that_has_left_the_cluster() -> None:
+    """Node 3 was down meanwhile, and node 2, which could name its successor, is gone."""
+    fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet.elect()
+    run(fleet, 4000)
+    assert fleet[1].node.shard.raft.conf.voters == (1, 2, 3)
+    put_back = fleet[1].copy()
+    fleet.kill(3)
+    client = fleet[1].connect()
+    client.ask("REDRAFT REMOVE 2")
+    assert answers(fleet, client) == [b"OK"]
+    fleet.kill(2)
+    (successor,) = {*fleet[1].node.shard.raft.conf.voters} - {1, 3}
+    key = next(key for key in KEYS if place(fleet, key) == 0)
+    client.ask(f"SET {key} v")
+    assert answers(fleet, client) == [b"OK"]
+    fleet.kill(1)
+    fleet.kill(successor)
+    put_back()
+    fleet.start(3)
+    fleet.start(1)
+    run(fleet, 8000)
+    assert [fleet[node].node.shard.raft.leader for node in (1, 3)] == [None, None]
+    fleet.start(successor)
+    run(fleet, 8000)
+    client = fleet[1].connect()
+    client.ask(f"GET {key}")
+    assert answers(fleet, client) == [b"v"]
+
+
+def test_a_copy_that_was_made_while_a_log_was_new_does_not_take_that_log_for_the_first() -> None:
+    """Node 2 has acknowledged a write since, which only node 3 has, and that is down for longer than a node may be."""
+    fleet = Fleet(3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False, node_gone_after=5)
+    fleet[2].born_ns = 1
+    fleet.kill(2)
+    fleet.start(2)
+    fleet.elect()
+    know_each_other(fleet)
+    with mock.patch.object(fleet[2].node.memory, "_become_whole"):
+        assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
+        run(fleet, 8000)
+        put_back = fleet[2].copy()
+        key = next(key for key in KEYS if fleet[1].node.slot_map.places[key_slot(key.encode())] == 1)
+        fleet.cut(1)
+    run(fleet, RAFT_TICK_MS)
+    assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
+    fleet.kill(2)
+    fleet.kill(3)
+    put_back()
+    fleet[2].born_ns = 2
+    fleet.heal()
+    fleet.start(2)
+    run(fleet, 12_000)
+    assert [fleet[node].node.sides[1].shard.raft.leader for node in (1, 2)] == [None, None]
+    fleet.start(3)
+    run(fleet, 8000)
+    assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]

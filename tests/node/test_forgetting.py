@@ -10,12 +10,15 @@ from unittest import mock
 import pytest
 
 from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
+from redraft.levels import NEWEST
 from redraft.node.clock_words import ClockWord
 from redraft.node.peers import Peers
 from redraft.node.placing import Placing
 from redraft.raft.log import Gap
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
+from redraft.raft.messages import ConfState
 from support.fleet import Fleet, say
+from support.shards import know_each_other
 
 
 def write(fleet: Fleet, name: str, count: int) -> None:
@@ -588,29 +591,43 @@ def test_a_leader_that_drops_an_entry_leads_no_more_and_gets_it_from_the_next() 
     read_all(fleet, "a", 1)
 
 
-def test_of_two_voters_the_one_that_forgot_hears_the_learner_that_it_may_have_made_a_third() -> None:
-    """Nodes 1 and 3 are a majority of three as soon as they have the entry that lets node 3 vote (seed 460986)."""
+def two_voters_and_a_learner() -> tuple[Fleet, Callable[[], None]]:
+    """Node 1 leads and node 3 learns; and what puts the disk of node 1 back to before some writes named `a`."""
     fleet = Fleet(3, auto_rebalance=False)
     fleet.elect(1)
-    raft = fleet[1].node.shard.raft
+    know_each_other(fleet)
     with mock.patch.object(Placing, "tick"):
-        raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(3)),), b"0"))
-        write(fleet, "a", 10)
+        fleet[1].node.shard.raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(3)),), b"0"))
         fleet.pass_time(300)
         put_back = fleet[1].copy()
         write(fleet, "a", 10)
         fleet.pass_time(300)
+    assert fleet[2].node.shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2)), learners=(NodeId(3),))
+    return fleet, put_back
+
+
+def test_one_of_two_voters_commits_nothing_with_a_third_of_whom_the_other_has_not_heard() -> None:
+    """If it forgot that, nobody would ask the third (seed 460986)."""
+    fleet, put_back = two_voters_and_a_learner()
+    fleet.cut(2)
+    fleet[1].node.placing.look_soon()
+    fleet.pass_time(100)
+    assert fleet[3].node.shard.raft.conf.voters == (1, 2, 3)
+    assert say(fleet, fleet[1].connect(), "SET b 1") == []
+    fleet.kill(1)
+    put_back()
+    fleet.heal()
+    fleet.start(1)
+    fleet.pass_time(10_000)
+    read_all(fleet, "a", 10)
+    all_alike(fleet)
+    assert fleet[3].node.shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+
+
+def test_a_voter_is_added_at_once_while_a_node_is_of_a_version_that_knows_no_other_way() -> None:
+    with mock.patch("redraft.node.placing.WITNESSES", NEWEST + 1):
+        fleet, _ = two_voters_and_a_learner()
         fleet.cut(2)
-        raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_VOTER, NodeId(3)),), b"0"))
-        write(fleet, "b", 10)
-        fleet.kill(1)
-        fleet.kill(3)
-        put_back()
-        fleet.heal()
-        fleet.start(1)
-        fleet.pass_time(20_000)
-        assert not any(fleet[node].node.serves for node in (1, 2))
-        assert "shard 1: had been at entry" in fleet[1].node.memory.status()
-        fleet.start(3)
-        fleet.pass_time(10_000)
-        read_all(fleet, "b", 10)
+        fleet[1].node.placing.look_soon()
+        fleet.pass_time(100)
+    assert fleet[3].node.shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
