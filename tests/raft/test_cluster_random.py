@@ -121,7 +121,7 @@ class History:
             if random.random() < 0.3:
                 member.raft.transfer_leader(NodeId(nodes[0]))
             else:
-                member.raft.change_members(ConfChange(changes))
+                member.raft.change_members(ConfChange(changes, is_joint=random.random() < 0.2))
         except RaftError:
             pass
 
