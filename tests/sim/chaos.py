@@ -561,7 +561,11 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
 
     # The network.
 
-    def _cut_all(self, pairs: list[tuple[int, int]], longest_ns: int) -> None:
+    def cut_for(self, pairs: list[tuple[int, int]], lasts_ns: int) -> None:
+        """Cut the ways between some machines for so long, or until the next lull."""
+        self._cut_all(pairs, 0, lasts_ns)
+
+    def _cut_all(self, pairs: list[tuple[int, int]], longest_ns: int, least_ns: int = MS) -> None:
         network = self._cluster.network
         for sender, to in pairs:
             network.block(sender, to)
@@ -570,7 +574,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
             for sender, to in pairs:
                 network.open(sender, to)
 
-        self._for(longest_ns, heal)
+        self._for(longest_ns, heal, least_ns)
 
     def _longest(self) -> int:
         return self._random.choice((SECOND, 6 * SECOND, 12 * SECOND))

@@ -110,27 +110,40 @@ class ForgettingChaos:
 
     def _prepare(self, machine: Machine, tries: int, then: Callable[[], None]) -> None:
         """Take a copy of a machine's disk, and put it back when that may be done; `then` do something else."""
+        disk, put_back = machine.disk, self.maybe_copy(machine)
+        if put_back is None:
+            return
+
+        def try_it(left: int) -> None:
+            if put_back():
+                then()
+            elif left and machine.disk is disk:
+                self._later(lambda: try_it(left - 1))
+
+        self._later(lambda: try_it(tries))
+
+    def maybe_copy(self, machine: Machine) -> Callable[[], bool] | None:
+        """Take a copy of a machine's disk, unless none may be put back. What is returned puts it back and has the
+        machine start again, if the others would recognise it; it tells whether it did."""
         if any(raft.is_alone for _, raft in machine.rafts()):
-            return  # by such a copy it would lead at once, and be told later that others have come since
+            return None  # by such a copy it would lead at once, and be told later that others have come since
         disk = machine.disk
         copy = disk.copy()
         lives = _lives(machine)
         ends = {int(group): _end(disk.durable[group]) for group in disk.groups}
         starts = [*lives.starts, Start("the next", ends, {}, lives.number + 1)]
 
-        def try_it(left: int) -> None:
-            if machine.disk is not disk:
-                return  # it was wiped, or what it had was found again
-            if self._is_known(machine, starts):
-                self._tell(f"put the disk of m{machine.number} back")
-                self.injected["is_put_back"] = self.injected.get("is_put_back", 0) + 1
-                machine.put_back(copy)
-                self._restart_later(machine, self._random.choice((SECOND // 10, 3 * SECOND)))
-                then()
-            elif left:
-                self._later(lambda: try_it(left - 1))
+        def put_back() -> bool:
+            # (It has another disk if it was wiped, or if what it had was found again.)
+            if machine.disk is not disk or not self._is_known(machine, starts):
+                return False
+            self._tell(f"put the disk of m{machine.number} back")
+            self.injected["is_put_back"] = self.injected.get("is_put_back", 0) + 1
+            machine.put_back(copy)
+            self._restart_later(machine, self._random.choice((SECOND // 10, 3 * SECOND)))
+            return True
 
-        self._later(lambda: try_it(tries))
+        return put_back
 
     def _later(self, do: Callable[[], None]) -> None:
         delay_ns = int(self._random.random() * self._random.choice((SECOND, 5 * SECOND)))

@@ -80,6 +80,9 @@ MUTATIONS = (
         ("raft/member.py", "if not self._forgetting.may_vote_for(end):", "if False:"),
         ("raft/member.py", "if self.forgetful and not self._forgetting.may_stand:", "if False:"),
     )),
+    Mutation("voter-without-witnesses", "one of two voters commits with a third of whom the other has not heard", (
+        ("node/placing.py", "if table.level >= WITNESSES:", "if False:"),
+    ), only="change_members narrow_change"),
     Mutation("forgetful-is-believed", "nobody looks whether a node comes back with less than it had promised", (
         ("node/others.py", "if told.forgetful or has_forgotten(standing.starts, group, known):", "if told.forgetful:"),
         ("node/memory.py", "and has_forgotten(self._lives.starts, told.group, told.of_you):", "and False:"),

@@ -27,6 +27,7 @@ from sim.keepsakes import Keepsakes
 from sim.lagging import LaggingReplicas
 from sim.log_chaos import LogChaos, LostEntriesChaos
 from sim.long_scripts import LongScripts
+from sim.narrow_changes import NarrowChanges
 from sim.occasions import Occasions
 from sim.operators import Operators
 from sim.relays import Relays
@@ -186,6 +187,7 @@ class Run:
             LongScripts(self.clients, self.chaos),
             LaggingReplicas(self.clients, self.chaos),
             Crowds(self.clients, self.chaos, has_them=not (self.chaos.evicts or beyond_disks)),
+            NarrowChanges(self.clients, self.chaos, has_them=not beyond_disks),
         ]
 
     def go(self, virtual_ns: int) -> None:

@@ -1,0 +1,80 @@
+"""A change of members is made by as few as can make it, and then the leader forgets it.
+
+Only the members that took part know of the new voter then, and they are cut off while the leader asks the others what
+it has forgotten. Chance seldom puts that together, since a node is a learner for moments only.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING
+
+from redraft.ids import NodeId
+from sim.events import MS, SECOND
+from sim.occasions import Occasions
+
+if TYPE_CHECKING:
+    from redraft.raft.messages import ConfState
+    from sim.chaos import Chaos
+    from sim.clients import Clients
+    from sim.machine import Machine
+
+SHARE = 0.3
+FIRST_SEED = 462_900
+"""Earlier seeds have found faults, and tests repeat their runs as they were."""
+LOOK_NS = 20 * MS
+WATCH_NS = 15 * SECOND
+"""How long a machine is watched for a group that it leads and that has a learner."""
+
+
+class NarrowChanges(Occasions):
+    """Those of one run, one at a time for each machine."""
+
+    def __init__(self, clients: Clients, chaos: Chaos, *, has_them: bool) -> None:
+        share = SHARE if has_them and clients.cluster.seed >= FIRST_SEED else 0.0
+        super().__init__(clients, chaos, "narrow_change", share, 2 * SECOND)
+        self._watched_until_ns: dict[int, int] = {}
+
+    def happen(self, machine: Machine) -> bool:
+        events = self._cluster.events
+        if self._chaos.only_loads or events.now_ns < self._watched_until_ns.get(machine.number, 0):
+            return False
+        put_back = self._chaos.maybe_copy(machine)
+        if put_back is None:
+            return False
+        until_ns = self._watched_until_ns[machine.number] = events.now_ns + WATCH_NS
+
+        def look(_: object) -> None:
+            if self._chaos.stopped or self._chaos.copied is not None or not machine.up or events.now_ns >= until_ns:
+                return
+            for _, raft in machine.rafts():
+                if raft.leader is not None and raft.conf.learners and raft.conf == raft.applied_conf:
+                    self._narrow(machine, raft.conf, put_back)
+                    return
+            events.after(LOOK_NS, look)
+
+        look(None)
+        return True
+
+    def _narrow(self, leader: Machine, conf: ConfState, put_back: Callable[[], bool]) -> None:
+        """Leave as many voters out as a group with one more can do without."""
+        others = [node for node in conf.voters if node != leader.id]
+        left_out = self._random.sample(others, len(conf.voters) // 2)
+        taking_part = [node for node in conf.members() if node != leader.id and node not in left_out]
+        lasts_ns = self._random.randint(200 * MS, SECOND)
+        self._cluster.tell(leader, f"CHAOS nodes {left_out} do not hear of its next change of members")
+        self._cut(left_out, [leader.id, *taking_part], lasts_ns)
+
+        def forget(_: object) -> None:
+            if not self._chaos.stopped and put_back():
+                self._cut(taking_part, [leader.id, *left_out], self._random.randint(SECOND, 10 * SECOND))
+
+        self._cluster.events.after(lasts_ns - 1, forget)
+
+    def _cut(self, some: Iterable[NodeId], others: Iterable[NodeId], lasts_ns: int) -> None:
+        here, there = self._numbers(some), self._numbers(others)
+        pairs = [pair for one in here for other in there for pair in ((one, other), (other, one))]
+        self._chaos.cut_for(pairs, lasts_ns)
+
+    def _numbers(self, nodes: Iterable[NodeId]) -> list[int]:
+        return [machine.number for node in nodes if (machine := self._cluster.machine_of(node)) is not None]
