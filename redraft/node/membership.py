@@ -229,7 +229,12 @@ class Membership:
         except RaftError as error:
             raise CommandError(f"ERR {error}") from error
         shard = self._node.shard
-        return self._block_until(session, lambda: shard.applied.index >= index, lambda: OK, "it is being promoted")
+        return self._block_until(
+            session,
+            lambda: shard.applied.index >= index and not shard.applied.conf.outgoing,
+            lambda: OK,
+            "it is being promoted",
+        )
 
     def transfer(self, number: NodeId) -> Reply:
         """Begin to hand the shard's leadership over; the reply does not wait for the end. Raises CommandError."""

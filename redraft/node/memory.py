@@ -36,7 +36,7 @@ The file is long because there are many ways to find out that something was forg
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -45,7 +45,7 @@ from msgspec import structs
 from redraft.errors import DamagedDataError
 from redraft.ids import CONFIG_GROUP, GroupId, NodeId, group_name
 from redraft.node.others import MOST_GONE, Group, Host, Others, all_groups, awake_groups, voters_of
-from redraft.node.standing import GroupStanding, Had, Remembered, Standing, Start, has_forgotten, is_overtaken
+from redraft.node.standing import NEW, GroupStanding, Had, Remembered, Standing, Start, has_forgotten, is_overtaken
 from redraft.raft.messages import Position
 
 if TYPE_CHECKING:
@@ -58,8 +58,6 @@ MOST_STARTS = 16
 PATIENCE_ELECTIONS = 4
 """Where most voters have lost what was not synced, they wait for the others for so many election timeouts. So does a
 node that has begun the log of a group, where most voters are there and nobody knows of an earlier one."""
-NEW = Remembered()
-"""The entry in `Lives.forgotten` for a group whose log is new here, if nothing suggests an earlier log."""
 
 
 class Lives(msgspec.Struct):
@@ -92,6 +90,11 @@ def _decode_lives(lives: bytes) -> Lives:
         return msgspec.json.decode(lives, type=Lives)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise DamagedDataError(f"what this node kept of its starts is damaged: {error}") from error
+
+
+def _are_most(nodes: set[NodeId], voters: Iterable[Collection[NodeId]]) -> bool:
+    """Whether some nodes are a majority of each of several sets of voters."""
+    return all(2 * len(nodes.intersection(each)) > len(each) for each in voters)
 
 
 class Memory:
@@ -325,9 +328,7 @@ class Memory:
             if raft.conf.is_unknown:
                 # It was taken out of the group, and has let go of what it had: that matters when it is let in again.
                 continue
-            leader = raft.leader
-            if leader is not None and raft.commit_index >= leader.first_index <= raft.promised().index:
-                raft.become_whole()
+            raft.look_whether_has_led()
             if raft.forgetful:
                 self._recollect(group, raft)
             else:
@@ -361,20 +362,26 @@ class Memory:
             others |= more
         others -= gone | {raft.id}
         forgetful = {raft.id, *(peer for peer, told in answers.items() if told.forgetful)}
-        most_forgot = all(2 * len(forgetful.intersection(half)) > len(half) for half in halves)
+        is_new = self._lives.forgotten[group] == NEW
+        new = {peer for peer, told in answers.items() if told.is_new} | ({raft.id} if is_new else set())
+        most_forgot = _are_most(forgetful - new, halves)
+        # A better log may have more voters, and one of those may remember.
+        later = [told.voters for told in answers.values() if told.log_end > raft.log_end() and not told.has_left]
+        may_be_lost = most_forgot and _are_most(forgetful - new, filter(None, later))
         has_most = 2 * (len(others & answers.keys()) + 1) > len(others) + 1
         if not gone.isdisjoint(self._newest_voters(raft, answers.values())):
             # A node that is gone cannot name those who came after it, so any node may have.
             others |= self._all_nodes(answers) - gone - {raft.id}
         has_all = others <= answers.keys()
-        may_go_on = most_forgot or (has_most and self._lives.forgotten[group] == NEW)
+        may_go_on = may_be_lost or (has_most and is_new)
         self._awaited[group] = sorted(others - answers.keys())
         if not has_all and not (may_go_on and self._has_waited(group, raft)):
             return
         heard = [told for peer, told in answers.items() if peer in others]
-        ends = [told.log_end for told in heard if not (told.has_left if most_forgot else told.forgetful)]
+        takes_best = _are_most(forgetful, halves) if has_all else may_be_lost
+        ends = [told.log_end for told in heard if not (told.has_left if takes_best else told.forgetful)]
         # Who goes on unheard takes its log for the first: it may have led by that, and be the only one here to have it.
-        may_stand = most_forgot or (not has_all and raft.log_end() > max(ends, default=Position()))
+        may_stand = takes_best or (not has_all and raft.log_end() >= max(ends, default=Position()))
         if may_stand:
             ends.append(raft.log_end())
         floor = max(ends, default=Position())

@@ -24,7 +24,7 @@ from msgspec import structs
 
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId, group_name
 from redraft.levels import RESTING
-from redraft.node.standing import GroupStanding, Had, Remembered, Standing, Start, has_forgotten
+from redraft.node.standing import NEW, GroupStanding, Had, Remembered, Standing, Start, has_forgotten
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import Position
 
@@ -86,6 +86,7 @@ class Past(Protocol):
     """What a node tells others of its own past (`memory.Lives`)."""
 
     starts: list[Start]
+    forgotten: dict[int, Remembered]
     left: dict[int, Had]
 
 
@@ -221,7 +222,10 @@ class Others:
         voters, log_end = tuple(sorted(voters_of(raft))), raft.log_end()
         if has_left := log_end < raft.had:
             log_end, voters = raft.had, past.left[group].voters
-        return GroupStanding(group, raft.term, raft.promised(), log_end, voters, raft.forgetful, has_left=has_left)
+        is_new = past.forgotten.get(group) == NEW
+        return GroupStanding(
+            group, raft.term, raft.promised(), log_end, voters, raft.forgetful, has_left=has_left, is_new=is_new
+        )
 
     def _for(self, peer: NodeId, told: GroupStanding, raft: RaftNode) -> GroupStanding:
         """A group's standing, together with what this node remembers about the receiver."""

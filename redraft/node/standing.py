@@ -58,6 +58,10 @@ class Remembered(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.structs.replace(self.newest(), position=self.position)
 
 
+NEW = Remembered()
+"""What a node notes as forgotten in a group whose log is new to it, if nothing suggests an earlier log."""
+
+
 class Had(msgspec.Struct, frozen=True, array_like=True):
     """What a node had in a group that it was taken out of."""
 
@@ -83,6 +87,8 @@ class GroupStanding(msgspec.Struct, frozen=True, array_like=True):
     has_left: bool = False
     """Whether the sender was taken out of the group, and has let go of its log: where that ended and who voted then is
     what it tells."""
+    is_new: bool = False
+    """Whether the sender is forgetful only because its log is new. An older version neither says nor reads it."""
 
 
 class Standing(msgspec.Struct, frozen=True, array_like=True):

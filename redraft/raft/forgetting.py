@@ -14,7 +14,7 @@ acknowledged and does not have; or it drops entries itself that it cannot read (
    in which it may have voted for anybody and so votes for nobody. From then on it votes only for a log as good as the
    best of those logs, its *floor*. Its own log does not count, since nobody knows how that came about.
 4. When its leader's entries have brought its log to the floor, and are durable here, it is *whole*: an ordinary
-   member.
+   member. So is one that was elected itself (see below), once it has committed an entry.
 
 Why that is safe. Let an entry e be committed in term t by a majority M, forgetful members among it, fewer of them
 than a majority (else see below). So M has a member s that remembers e.
@@ -34,7 +34,8 @@ than a majority (else see below). So M has a member s that remembers e.
 Where forgetful members are a majority of the voters (while members change, of both halves: else one of the other half
 remembers e), perhaps nobody remembers e. Then the members that are there go on, after waiting a while for the others:
 the floor is the best log among those heard, and whoever has it may stand. What that log lacks is lost, and the loss is
-reported (`node.memory`).
+reported (`node.memory`). Their own logs may be from when there were fewer voters, so they go on without the others only
+if they are also a majority of the voters by each better log that they hear of.
 
 Members come and go meanwhile. A member that was taken out lets go of its log, and keeps how far that went and who voted
 then, which it tells: else nobody might name a voter that came later. And if it is let in again by an older snapshot, by
@@ -45,7 +46,8 @@ it, since one that is added to an even number comes by a joint configuration (`r
 
 A member whose log is new to it counts as forgetful, in case it has lost an earlier one, but waits for a majority only.
 It may have led by its new log before it has stopped; so if it goes on without having heard all, that log counts, and it
-may stand by it.
+may stand by it. It tells the others that its log is merely new, and they do not count it among those who have lost
+something: else one that has would go on with it, without the one that remembers.
 
 What this leaves out: a voter that never answers again keeps a forgetful one from being whole until it is removed, and
 that is committed without the forgetful one; the others go on without both of them as long as they are a majority.

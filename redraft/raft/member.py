@@ -516,6 +516,13 @@ class RaftNode:
         """What was forgotten does not matter any more."""
         self._forgetting.become_whole()
 
+    def look_whether_has_led(self) -> None:
+        """A forgetful leader is whole once its first entry is committed, and durable here. It must know that before it
+        votes again: its floor lacks what it has committed."""
+        leader = self.leader
+        if leader and self.has_recollected and self.commit_index >= leader.first_index <= self.promised().index:
+            self.become_whole()
+
     def promises(self) -> Mapping[NodeId, Position]:
         """The most that each other member is known to have promised to this one."""
         if self.leader is not None:
@@ -716,6 +723,7 @@ class RaftNode:
     def _become_follower(self, term: Term, leader: NodeId) -> None:
         if self.leader is not None:
             self._keep_promises(self.leader)
+            self.look_whether_has_led()
         if term > self.term:
             self.term = term
             self._following.matched = Index(0)

@@ -12,14 +12,14 @@ from redraft.cluster.changes import Place
 from redraft.cluster.config_group import decode_proposal
 from redraft.cluster.slot_moves import MoveSlots
 from redraft.cluster.table import Table
-from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId
+from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
 from redraft.keyspace.library import sha1
 from redraft.node.forwarded import ForwardedRequest
 from redraft.node.peers import Frame, Request, decode_frame
 from redraft.node.placing import TELL_AGAIN_TICKS
 from redraft.node.standing import Remembered
 from redraft.node.switch import LEADERS_MS
-from redraft.raft.messages import ConfState, EntryKind
+from redraft.raft.messages import AppendReply, ConfState, EntryKind
 from redraft.shard.entry import pack
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
@@ -955,3 +955,69 @@ def test_a_copy_that_was_made_while_a_log_was_new_does_not_take_that_log_for_the
     fleet.start(3)
     run(fleet, 8000)
     assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
+
+
+def begin_second_shard(fleet: Fleet) -> None:
+    """Split the only shard, and go on until all nodes have a log of the new one."""
+    assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
+    while any(len(world.node.sides) < 2 for world in fleet.worlds.values()):
+        run(fleet, RAFT_TICK_MS)
+
+
+def test_who_has_forgotten_does_not_go_on_with_one_whose_log_is_merely_new() -> None:
+    """Node 3 has begun the shard and got nothing of it, node 2 has forgotten a write, and node 1 has that."""
+    fleet = Fleet(3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False, node_gone_after=2)
+    fleet[2].born_ns = 1
+    fleet.kill(2)
+    fleet.start(2)
+    fleet.elect()
+    know_each_other(fleet)
+    begin_second_shard(fleet)
+    with deaf(fleet[3].node.sides[1].shard.raft):
+        run(fleet, 8000)
+        assert fleet[3].node.sides[1].shard.raft.forgetful
+        put_back = fleet[2].copy()
+        key = next(key for key in KEYS if fleet[2].node.slot_map.places[key_slot(key.encode())] == 1)
+        assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
+        fleet.kill(2)
+        fleet.kill(1)
+    put_back()
+    fleet[2].born_ns = 2
+    fleet.start(2)
+    run(fleet, 8000)
+    assert [fleet[node].node.sides[1].shard.raft.leader for node in (2, 3)] == [None, None]
+    fleet.start(1)
+    run(fleet, 8000)
+    assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
+    assert [world.node.memory.status() for world in fleet.worlds.values()] == ["", "", ""]
+
+
+def test_the_first_leader_of_a_shard_that_is_deposed_at_once_elects_nobody_who_lacks_its_entries() -> None:
+    """Neither a tick nor a standing comes between its first commit and the end of its term."""
+    fleet = Fleet(3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet.elect()
+    know_each_other(fleet)
+    begin_second_shard(fleet)
+    memory, raft = fleet[2].node.memory, fleet[2].node.sides[1].shard.raft
+    follow = memory._follow
+    with mock.patch.object(memory, "_follow", side_effect=lambda: raft.commit_index or follow()):
+        run(fleet, 8000)
+        assert fleet[2].node.sides[1].is_in_charge()
+        key = next(key for key in KEYS if fleet[1].node.slot_map.places[key_slot(key.encode())] == 1)
+        fleet.cut(1)
+        assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
+        fleet.kill(3)
+        raft.step(AppendReply(NodeId(1), raft.id, Term(raft.term + 1), Index(0), 0, rejected=True))
+    fleet.heal()
+    run(fleet, 8000)
+    assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
+
+
+def test_two_whose_logs_are_new_begin_a_shard_without_the_third() -> None:
+    fleet = Fleet(3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet.elect()
+    know_each_other(fleet)
+    assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
+    fleet.kill(3)
+    run(fleet, 10_000)
+    assert any(fleet[node].node.sides[1].is_in_charge() for node in (1, 2))

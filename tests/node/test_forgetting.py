@@ -631,3 +631,42 @@ def test_a_voter_is_added_at_once_while_a_node_is_of_a_version_that_knows_no_oth
         fleet[1].node.placing.look_soon()
         fleet.pass_time(100)
     assert fleet[3].node.shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+
+
+def test_a_promotion_is_answered_when_the_next_change_can_be_made() -> None:
+    fleet, _ = two_voters_and_a_learner()
+    client = fleet[1].connect()
+    replies = say(fleet, client, "REDRAFT PROMOTE 3")
+    while not replies:
+        fleet.pass_time(50)
+        replies = client.replies()
+    assert replies == [b"OK"]
+    assert fleet[1].node.shard.raft.applied_conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+
+
+def test_two_that_have_forgotten_are_no_majority_if_a_better_log_has_five_voters() -> None:
+    """Their own logs have three. Node 3 knows of all five, and lacks a write that nodes 4 and 5 have."""
+    fleet = Fleet(5, auto_rebalance=False, node_gone_after=2)
+    fleet.elect(1)
+    know_each_other(fleet)
+    learners = tuple(MemberChange(ChangeKind.ADD_LEARNER, NodeId(node)) for node in (4, 5))
+    with mock.patch.object(Placing, "tick"):
+        fleet[1].node.shard.raft.change_members(ConfChange(learners, b"0"))
+        fleet.pass_time(300)
+        put_backs = [fleet[node].copy() for node in (1, 2)]
+    fleet.pass_time(2000)
+    assert fleet[3].node.shard.raft.conf.voters == (1, 2, 3, 4, 5)
+    fleet.cut(3)
+    write(fleet, "a", 1)
+    for node in (1, 2, 4, 5):
+        fleet.kill(node)
+    fleet.heal()
+    for node, put_back in enumerate(put_backs, 1):
+        put_back()
+        fleet.start(node)
+    fleet.pass_time(6000)
+    assert [fleet[node].node.shard.raft.leader for node in (1, 2, 3)] == [None, None, None]
+    fleet.start(4)
+    fleet.start(5)
+    fleet.pass_time(4000)
+    read_all(fleet, "a", 1)
