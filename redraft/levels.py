@@ -17,7 +17,8 @@ values that move in portions (`node.move_parts`). A node that knows level 13 is 
 joins (`node.membership`). Level 14 has checksums in the entries of each node's log (`storage.log_records`).
 Level 15 has moves that bring keys in bulk, and do not send them to nodes that have them (`node.abridging`). Level 16
 has a first shard and a config group that rest, too (`node.resting`). Level 17 adds a voter to an even number of them by
-a joint configuration (`raft.membership`).
+a joint configuration (`raft.membership`), and has merges and splits that do not depend on the table of the node that
+was asked (`cluster.slot_moves`).
 """
 
 FIRST = 1
@@ -40,5 +41,6 @@ LOG_CHECKSUMS = 14
 BULKS = 15
 ALL_RESTING = 16
 WITNESSES = 17
+FRESH_PLANS = 17
 NEWEST = 17
 """What this version knows."""

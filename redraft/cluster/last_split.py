@@ -7,8 +7,8 @@ has, or will have, just the slots that the split leaves it. So after a merge, or
 the shard has no last split.
 
 What this leaves out: who asked. A split that `auto-split` made counts, and so does a move to a shard without slots.
-Nothing here is part of the state machine; a node whose table is old is stopped by `SplitShard.last_move`, and
-catches up before it says that there is nothing to do.
+Nothing here is part of the state machine; a node whose table is old is stopped by `SplitShard.last_move` and
+`SplitShard.epoch`, and catches up before it says that there is nothing to do.
 """
 
 from __future__ import annotations

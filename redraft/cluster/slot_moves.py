@@ -40,6 +40,9 @@ class MoveSlots(msgspec.Struct, frozen=True, array_like=True, tag="move"):
 
     slots: SlotRanges
     to: GroupId
+    emptied: GroupId | None = None
+    """For a merge, the shard that is to give all its slots. From feature level `FRESH_PLANS` on, the table takes those
+    that the shard has then, and not `slots`, which the proposer may have from an old table."""
 
 
 class SplitShard(msgspec.Struct, frozen=True, array_like=True, tag="split"):
@@ -50,6 +53,8 @@ class SplitShard(msgspec.Struct, frozen=True, array_like=True, tag="split"):
     """What each of the others gets."""
     last_move: int
     """The highest number that any move had when this was asked for, so that asking twice splits the shard once."""
+    epoch: int | None = None
+    """The shard's epoch in the table by which `parts` were planned. It counts from feature level `FRESH_PLANS` on."""
 
 
 class CancelMove(msgspec.Struct, frozen=True, array_like=True, tag="cancel"):
@@ -97,7 +102,7 @@ class EndedMove(msgspec.Struct, frozen=True, array_like=True):
 
 
 HAVE_BEGUN = "slots have begun to move meanwhile: look again, and say it again"
-"""The refusal of a split whose `last_move` is out of date."""
+"""The refusal of a split whose `last_move` or `epoch` is out of date."""
 IS_DIVIDED = "is divided so already"
 """Part of the refusal of a split that repeats one that is over (`last_split`)."""
 Moves = Mapping[int, SlotMove]
@@ -124,6 +129,18 @@ def begin(moves: Moves, last: int, change: MoveSlots, owned: Mapping[GroupId, Sl
             last += 1
             begun[last] = SlotMove(ranges_of(found), source, change.to)
     return begun
+
+
+def to_be_merged(moves: Moves, emptied: GroupId, owned: Mapping[GroupId, SlotRanges]) -> SlotRanges:
+    """The slots that must leave a shard so that it has none. Raises RefusedError while it may still get others."""
+    if emptied not in owned:
+        raise RefusedError(f"there is no shard {emptied}")
+    for number, move in moves.items():
+        if move.to == emptied and move.is_cancelled:
+            raise RefusedError(f"move {number} may still bring slots to shard {emptied}: wait for its end")
+        if move.to == emptied:
+            raise RefusedError(f"move {number} brings slots to shard {emptied}: wait for its end, or cancel it")
+    return owned[emptied]
 
 
 def refuse_malformed(slots: SlotRanges) -> None:

@@ -43,7 +43,7 @@ from redraft.cluster.slot_moves import (
 )  # fmt: skip
 from redraft.cluster.spread import Spreading, first_replicas
 from redraft.ids import FIRST_SHARD_GROUP, MOST_SHARDS, NO_NODE, GroupId, NodeId
-from redraft.levels import FIRST, MOVES, REPLICAS, SHARDS
+from redraft.levels import FIRST, FRESH_PLANS, MOVES, REPLICAS, SHARDS
 from redraft.slots import SlotRanges, in_ranges, ranges_of
 
 MOST_ENDED = 16
@@ -294,8 +294,16 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
     def _move(self, change: MoveSlots) -> Table:
         if self.level < MOVES:
             raise RefusedError("slots can be moved once all nodes run a version that knows how")
+        if change.emptied is not None and self.level >= FRESH_PLANS:
+            change = MoveSlots(self.to_be_merged(change.emptied), change.to)
+            if not change.slots:
+                return self
         moves = slot_moves.begin(self.moves, self.last_move, change, self._owned())
         return self if moves == self.moves else self._moving(moves)
+
+    def to_be_merged(self, emptied: GroupId) -> SlotRanges:
+        """The slots that a merge takes from a shard. Raises RefusedError."""
+        return slot_moves.to_be_merged(self.moves, emptied, self._owned())
 
     def _split(self, change: SplitShard) -> Table:
         if self.level < MOVES:
@@ -304,6 +312,8 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
             raise RefusedError(slot_moves.HAVE_BEGUN)
         if change.group not in self.shards:
             raise RefusedError(f"there is no shard {change.group}")
+        if self.level >= FRESH_PLANS and change.epoch not in (None, self.epoch_of(change.group)):
+            raise RefusedError(slot_moves.HAVE_BEGUN)
         shards, idle = dict(self.shards), slot_moves.idle(self.moves, self._owned())
         source, moves, newest = shards[change.group], dict(self.moves), max(shards)
         owned, under_way = in_ranges(source.slots), {slot for each in moves.values() for slot in in_ranges(each.slots)}

@@ -41,6 +41,8 @@ def change_in_words(change: Change) -> str:
             return f"node {change.node} goes on alone"
         case Rise():
             return f"feature level {change.level} is in use"
+        case MoveSlots(emptied=emptied) if emptied is not None:
+            return f"{group_name(emptied)} is to be merged into {group_name(change.to)}"
         case MoveSlots():
             return f"slots {slots_in_words(change.slots)} are to be moved to {group_name(change.to)}"
         case SplitShard():

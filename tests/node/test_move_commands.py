@@ -7,10 +7,10 @@ from unittest import mock
 
 import pytest
 
-from redraft.ids import NodeId
+from redraft.ids import GroupId, NodeId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.talks import Line
-from redraft.slots import key_slot
+from redraft.slots import in_ranges, key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.shards import finish_moves, fleet_of_four
 
@@ -242,3 +242,46 @@ def test_a_node_with_an_old_table_does_not_say_that_there_is_nothing_to_merge(fl
         assert say(fleet, other, "CLIENT GETNAME") == [None]
     fleet.pass_time(20 * RAFT_TICK_MS)
     assert (client.replies(), other.replies()) == ([[3]], [])
+
+
+@pytest.mark.parametrize(("missed", "owners"), [("MOVE 9000 2", [1, 1]), ("MOVE 5000 3", [3, 3])])
+def test_a_merge_takes_the_slots_that_the_shard_has_now_though_the_node_has_an_old_table(
+    fleet: Fleet, missed: str, owners: list[int]
+) -> None:
+    client = fleet[3].connect()
+    with deaf(fleet[3].node.config.raft):
+        assert ask(fleet, f"REDRAFT {missed}", node=1) == [1]
+        finish_moves(fleet)
+        assert say(fleet, client, "REDRAFT MERGE 1 2") == []
+    finish_moves(fleet)
+    shards = fleet[1].node.config.table.shards
+    assert not shards[GroupId(2)].slots
+    assert [group for slot in (5000, 9000) for group in shards if slot in in_ranges(shards[group].slots)] == owners
+
+
+def test_a_node_with_an_old_table_refuses_a_merge_while_slots_are_coming_to_the_shard(fleet: Fleet) -> None:
+    client = fleet[3].connect()
+    with mock.patch.object(Keyspace, "prepare_slots", return_value=True):  # no move begins
+        with deaf(fleet[3].node.config.raft):
+            assert ask(fleet, "REDRAFT MOVE 9000 2", node=1) == [1]
+            assert say(fleet, client, "REDRAFT MERGE 1 2") == []
+        fleet.pass_time(20 * RAFT_TICK_MS)
+    assert str(*client.replies()).startswith("ERR move 1 brings slots to shard 2")
+
+
+def test_a_merge_waits_for_the_end_of_a_move_whose_cancel_may_be_too_late(fleet: Fleet) -> None:
+    assert [ask(fleet, line) for line in ("REDRAFT MOVE 9000 2", "REDRAFT CANCEL 1")] == [[1], b"OK"]
+    assert str(ask(fleet, "REDRAFT MERGE 1 2")) == "ERR move 1 may still bring slots to shard 2: wait for its end"
+
+
+def test_a_split_is_not_made_by_a_table_that_lacks_the_end_of_a_move(fleet: Fleet) -> None:
+    assert ask(fleet, "REDRAFT MOVE 9000 2") == [1]
+    client = fleet[3].connect()
+    with deaf(fleet[3].node.config.raft):
+        finish_moves(fleet)
+        assert say(fleet, client, "REDRAFT SPLIT 2 AT 5000") == []
+    fleet.pass_time(20 * RAFT_TICK_MS)
+    assert str(*client.replies()).endswith("look again, and say it again")
+    assert ask(fleet, "REDRAFT SPLIT 2 AT 5000") == [2]
+    finish_moves(fleet)
+    assert fleet[1].node.config.table.shards[GroupId(2)].slots == ((4096, 4999),)

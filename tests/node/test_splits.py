@@ -11,10 +11,10 @@ from msgspec import structs
 from redraft.cluster.changes import Found, Survive
 from redraft.cluster.config_group import encode_proposal
 from redraft.cluster.records import NodeRecord
-from redraft.cluster.slot_moves import RefusedError, SplitShard
+from redraft.cluster.slot_moves import MoveSlots, RefusedError, SplitShard
 from redraft.cluster.table import Table
 from redraft.ids import NO_NODE, GroupId, NodeId
-from redraft.levels import MOVES
+from redraft.levels import FRESH_PLANS, MOVES
 from redraft.node import splitting
 from redraft.node.splitting import BUSY_LOOKS
 from redraft.slots import SlotRanges, key_slot
@@ -318,3 +318,13 @@ def test_a_part_whose_ranges_overlap_moves_just_their_slots() -> None:
 def test_a_part_that_names_no_slots_is_refused_and_stops_no_node(part: SlotRanges) -> None:
     with pytest.raises(RefusedError):
         table_of_two().after(SplitShard(GroupId(1), (part,), 0))
+
+
+def test_what_older_versions_would_not_read_of_a_merge_or_a_split_counts_only_when_none_of_them_is_left() -> None:
+    old, new = table_of_two(), structs.replace(table_of_two(), level=FRESH_PLANS)
+    merge = MoveSlots(((9000, 9000),), GroupId(1), emptied=GroupId(2))
+    assert [table.after(merge).moves[1].slots for table in (old, new)] == [((9000, 9000),), ((8192, 16383),)]
+    split = SplitShard(GroupId(1), (((0, 4),),), 0, epoch=7)
+    assert old.after(split).moves
+    with pytest.raises(RefusedError):
+        new.after(split)

@@ -15,6 +15,7 @@ from redraft.cluster.slot_moves import (
     EndedMove,
     Moves,
     MoveSlots,
+    RefusedError,
     SlotMove,
     SplitShard,
     into_parts,
@@ -63,18 +64,20 @@ def read_slots(word: bytes) -> SlotRanges:
 
 @_admin("REDRAFT MOVE", 4, summary="Have slots belong to a shard, wherever they are; tells the numbers of the moves")
 def move(context: SessionContext, argv: list[bytes]) -> Any:
-    return _ask_to_move(
-        context, read_slots(argv[2]), GroupId(parse.integer_in(argv[3], 1, (1 << 31) - 1, _NOT_A_NUMBER))
-    )
+    slots, to = read_slots(argv[2]), GroupId(parse.integer_in(argv[3], 1, (1 << 31) - 1, _NOT_A_NUMBER))
+    return _ask_to_move(context, MoveSlots(slots, to))
 
 
-def _ask_to_move(context: SessionContext, slots: SlotRanges, to: GroupId) -> Any:
+def _ask_to_move(context: SessionContext, change: MoveSlots) -> Any:
+    def is_asked_for(each: SlotMove) -> bool:
+        return each.source == change.emptied or bool(bits_of(each.slots) & bits_of(change.slots))
+
     def numbers() -> list[int]:
         moves = context.node.config.table.moves
-        coming = {number: each for number, each in moves.items() if each.to == to and not each.is_cancelled}
-        return [number for number, each in coming.items() if bits_of(each.slots) & bits_of(slots)]
+        coming = {number: each for number, each in moves.items() if each.to == change.to and not each.is_cancelled}
+        return [number for number, each in coming.items() if is_asked_for(each)]
 
-    return context.node.membership.change_moves(context.session, MoveSlots(slots, to), numbers)
+    return context.node.membership.change_moves(context.session, change, numbers)
 
 
 @_admin("REDRAFT CANCEL", 3, summary="End a move without moving anything, unless it is all but done")
@@ -297,7 +300,7 @@ def _plan_split(tables: Sequence[Table], group: GroupId, asked: _Division) -> Sp
         raise CommandError(
             _NOT_SO_MANY if asked.at is None else f"ERR slot {asked.at} does not divide the slots of shard {group}"
         )
-    return SplitShard(group, tuple(map(ranges_of, parts[1:])), last_move)
+    return SplitShard(group, tuple(map(ranges_of, parts[1:])), last_move, table.epoch_of(group))
 
 
 def _leaving_together(moves: Moves, group: GroupId, slots: list[int]) -> list[int]:
@@ -316,20 +319,18 @@ def merge(context: SessionContext, argv: list[bytes]) -> Any:
     if to == emptied:
         raise CommandError(f"ERR shard {to} cannot be merged into itself")
 
-    def ask(change: MoveSlots) -> Any:
-        return _ask_to_move(context, change.slots, to)
-
+    ask = partial(_ask_to_move, context)
     return _follow_plan(context, argv, lambda: _plan_merge(context.node.config.table, to, emptied), ask)
 
 
 def _plan_merge(table: Table, to: GroupId, emptied: GroupId) -> MoveSlots | list[int]:
     """The change that empties a shard; no moves if it is empty. Raises CommandError."""
-    record = table.shards.get(emptied)
-    if record is None:
+    if emptied not in table.shards:
         raise CommandError(f"ERR there is no shard {emptied} to be merged into shard {to}")
     if to not in table.shards:
         raise CommandError(f"ERR there is no shard {to}")
-    for number, each in table.moves.items():
-        if each.to == emptied and not each.is_cancelled:
-            raise CommandError(f"ERR move {number} brings slots to shard {emptied}: wait for its end, or cancel it")
-    return MoveSlots(record.slots, to) if record.slots else []
+    try:
+        slots = table.to_be_merged(emptied)
+    except RefusedError as error:
+        raise CommandError(f"ERR {error}") from error
+    return MoveSlots(slots, to, emptied) if slots else []
