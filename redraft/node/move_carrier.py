@@ -124,7 +124,7 @@ class Progress:
         """When the move began, by the state's time of the source shard."""
         self.attempts = 0
         self.waits = 0
-        """How often the destination was still deleting what an earlier move had left. That counts as no attempt."""
+        """How often the destination had to delete what an earlier move or attempt had left. That is no attempt."""
         self.phase = "waits"
         self.haste = FULL_HASTE
         """How little its work waits for that of clients (`move_pace`)."""
@@ -179,6 +179,11 @@ class Carrier:
         self.progress.attempts += 1
         self.progress.haste = FULL_HASTE
 
+    def _count_as_wait(self) -> None:
+        """This attempt brings no keys: it uses up its number, and people are not told of it."""
+        self.progress.attempts -= 1
+        self.progress.waits += 1
+
     # The observer of the keyspace (see `Keyspace.observe`).
 
     def on_write(self, database: Database, key: bytes, told: bool) -> None:
@@ -228,6 +233,7 @@ class Carrier:
         """The destination cannot have the keys: say so, and have it delete at once those that it was brought."""
         text = answer[1:].decode("latin-1").strip()
         self._begin_attempt()
+        self._count_as_wait()
         self.progress.is_stuck, self.progress.phase = True, "is stuck"
         self.progress.problem = f"shard {self._move.to} refuses keys up to {self._last_key[:80]!r}: {text}"
         log.warning("move %d is tried again later: %s", self._number, self.progress.problem)
@@ -297,8 +303,7 @@ class Carrier:
             yield from self._catch_up()
             return
         if answer.startswith(b"-" + STALE.encode()):
-            self.progress.attempts -= 1
-            self.progress.waits += 1
+            self._count_as_wait()
         self._on_time_answer(self._said_ms, answer)
         keyspace = self._keyspace
         keyspace.observe(self)

@@ -49,7 +49,7 @@ def test_keys_stay_where_they_are_while_the_other_shard_has_no_memory_for_them(f
     told = begin_move(fleet)
     assert told["state"] == b"is stuck"
     assert b"'maxmemory'" in told["problem"]
-    assert told["attempts"] < 4
+    assert told["attempts"] == 1
     assert keys_here(fleet) == 0
     assert say(fleet, client, f"SET {KEYS[0]} new", "SET a v") == [b"OK", b"OK"]
     leader.settings.maxmemory = 0
