@@ -9,10 +9,12 @@ import pytest
 
 from redraft.cluster.slot_moves import MoveSlots, SplitShard
 from redraft.ids import GroupId
+from redraft.keyspace.keyspace import Keyspace
+from redraft.resp.parser import pack_large
 from redraft.slots import key_slot
-from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.processes import ReplyError
-from support.shards import fleet_of_four
+from support.shards import finish_moves, fleet_of_four
 
 FIELDS = [
     "id", "slots", "source", "dest", "operation", "state", "last_error", "retries", "create_time", "start_time",
@@ -106,7 +108,9 @@ def test_an_empty_id_is_that_of_no_task(fleet: Fleet) -> None:
     ask(fleet, 1, "IMPORT 5000 5001")
     client = fleet[1].connect()
     assert client("CLUSTER", "MIGRATION", "STATUS", "ID", "") == []
-    assert client("CLUSTER", "MIGRATION", "CANCEL", "ID", "") == 0
+    client.send(pack_large([b"CLUSTER", b"MIGRATION", b"CANCEL", b"ID", b""]))
+    fleet.settle()
+    assert client.replies() == [0]
 
 
 def test_slots_that_are_partly_on_their_way_already_are_a_task_of_the_rest(fleet: Fleet) -> None:
@@ -126,3 +130,27 @@ def test_a_task_is_told_while_its_new_shard_is_not_made_here_yet(fleet: Fleet) -
         fleet[3].tick()
     ((task,),) = client.replies()
     assert task[task.index(b"slots") + 1] == b"0-99"
+
+
+def test_a_node_with_an_old_table_does_not_say_that_it_has_slots_that_have_left(fleet: Fleet) -> None:
+    assert say(fleet, fleet[1].connect(), "REDRAFT MOVE 5000 1") == [[1]]
+    client = fleet[2].connect()
+    with deaf(fleet[2].node.config.raft):
+        finish_moves(fleet)
+        client.ask("CLUSTER MIGRATION IMPORT 5000 5000")
+        fleet.settle()
+    fleet.pass_time(40 * RAFT_TICK_MS)
+    assert fleet[1].node.config.table.shards[GroupId(2)].slots == ((4096, 8191),)
+    assert client.replies() == [tasks(fleet, 2, "ALL")[0]["id"]]
+
+
+def test_a_node_with_an_old_table_does_not_say_that_there_is_no_task_to_cancel(fleet: Fleet) -> None:
+    client = fleet[3].connect()
+    with mock.patch.object(Keyspace, "prepare_slots", return_value=True):  # no move begins
+        with deaf(fleet[3].node.config.raft):
+            task = ask(fleet, 1, "IMPORT 5000 5001")
+            client.ask(f"CLUSTER MIGRATION CANCEL ID {task.decode()}")
+            fleet.settle()
+        fleet.pass_time(40 * RAFT_TICK_MS)
+    assert client.replies() == [1]
+    assert [each["state"] for each in tasks(fleet, 1, "ALL")] == [b"canceled"]

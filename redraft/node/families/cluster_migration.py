@@ -18,6 +18,7 @@ from redraft.errors import CommandError
 from redraft.ids import NO_NODE, SLOT_COUNT, GroupId
 from redraft.levels import MOVES
 from redraft.node.families.cluster_compat import name_of
+from redraft.node.families.plans import follow_plan
 from redraft.node.session_context import SessionContext
 from redraft.node.side import Side
 from redraft.node.slot_map import place_of
@@ -28,6 +29,7 @@ from redraft.slots import in_ranges, ranges_of
 _NAME = "cluster|migration"
 _BAD_SLOT = "ERR Invalid or out of range slot"
 _OWNS_ALREADY = "ERR this node is already the owner of the slot range"
+_OF_SEVERAL = "ERR slots belong to different shards: ask for those of one at a time, or say REDRAFT MOVE"
 _UNKNOWN = -1
 """A time that is not known."""
 
@@ -44,22 +46,35 @@ def migration(context: SessionContext, argv: list[bytes]) -> Any:
     if context.in_transaction and word in (b"import", b"cancel"):
         raise CommandError(errors.NOT_IN_MULTI)  # they wait for the config group, which EXEC and scripts cannot
     if word == b"import":
-        return _import(context, argv[3:])
+        return _import(context, argv)
     if word not in (b"status", b"cancel"):
         raise CommandError("ERR unknown argument")
     wanted = _wanted(argv[3:])
+    if word == b"cancel":
+        return _cancel(context, argv, wanted)
     table = context.node.config.table
-    if word == b"status":
-        tasks: list[tuple[int, SlotMove, EndMove | None]] = [(*each, None) for each in table.moves.items()]
-        tasks += [(each.end.move, each.move, each.end) for each in table.ended]
-        tasks.sort(key=lambda task: -task[0])
-        return [_status(context.node, *task) for task in tasks if wanted in (None, _task_id(context.node, task[0]))]
-    numbers = [number for number in table.moves if wanted in (None, _task_id(context.node, number))]
-    for number in numbers[:-1]:
-        context.node.changes.ask(CancelMove(number), lambda _: None)
-    if not numbers:
-        return 0
-    return context.node.membership.change_moves(context.session, CancelMove(numbers[-1]), lambda: len(numbers))
+    tasks: list[tuple[int, SlotMove, EndMove | None]] = [(*each, None) for each in table.moves.items()]
+    tasks += [(each.end.move, each.move, each.end) for each in table.ended]
+    tasks.sort(key=lambda task: -task[0])
+    return [_status(context.node, *task) for task in tasks if wanted in (None, _task_id(context.node, task[0]))]
+
+
+def _cancel(context: SessionContext, argv: list[bytes], wanted: bytes | None) -> Any:
+    node = context.node
+
+    def numbers() -> list[int]:
+        return [number for number in node.config.table.moves if wanted in (None, _task_id(node, number))]
+
+    def plan() -> CancelMove | int:
+        return CancelMove(found[-1]) if (found := numbers()) else 0
+
+    def ask(last: CancelMove) -> Any:
+        found = numbers()
+        for number in found[:-1]:
+            node.changes.ask(CancelMove(number), lambda _: None)
+        return node.membership.change_moves(context.session, last, lambda: len(found))
+
+    return follow_plan(context, argv, plan, ask)
 
 
 def _wanted(words: list[bytes]) -> bytes | None:
@@ -72,7 +87,8 @@ def _wanted(words: list[bytes]) -> bytes | None:
     return words[1] if kind == b"id" else None
 
 
-def _import(context: SessionContext, words: list[bytes]) -> Any:
+def _import(context: SessionContext, argv: list[bytes]) -> Any:
+    words = argv[3:]
     if len(words) % 2:
         raise errors.wrong_arity(_NAME)
     slots: set[int] = set()
@@ -87,11 +103,14 @@ def _import(context: SessionContext, words: list[bytes]) -> Any:
     to = next((side.shard.group for side in node.sides if side.shard.raft.leader is not None), None)
     if to is None:
         raise CommandError("ERR this node leads no shard: ask one that does, or say REDRAFT MOVE")
-    sources = {group for group, shard in node.config.table.shards.items() if slots & in_ranges(shard.slots)}
-    if sources == {to}:
-        raise CommandError(_OWNS_ALREADY)
-    if len(sources) > 1:
-        raise CommandError("ERR slots belong to different shards: ask for those of one at a time, or say REDRAFT MOVE")
+
+    def plan() -> MoveSlots:
+        sources = {group for group, shard in node.config.table.shards.items() if slots & in_ranges(shard.slots)}
+        if sources == {to}:
+            raise CommandError(_OWNS_ALREADY)
+        if len(sources) > 1:
+            raise CommandError(_OF_SEVERAL)
+        return MoveSlots(ranges_of(slots), to)
 
     def task_id() -> bytes | CommandError:
         """If some of the slots were on their way already, several moves bring them: the last one stands for all."""
@@ -100,7 +119,10 @@ def _import(context: SessionContext, words: list[bytes]) -> Any:
         numbers = [number for number, move in moves.items() if move.to == to and slots & in_ranges(move.slots)]
         return _task_id(node, max(numbers)) if numbers else CommandError(_OWNS_ALREADY)
 
-    return node.membership.change_moves(context.session, MoveSlots(ranges_of(slots), to), task_id)
+    def ask(change: MoveSlots) -> Any:
+        return node.membership.change_moves(context.session, change, task_id)
+
+    return follow_plan(context, argv, plan, ask)
 
 
 def _task_id(node: Side, number: int) -> bytes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from redraft.cluster.last_split import maybe_last_split
 from redraft.cluster.slot_moves import (
@@ -29,8 +29,8 @@ from redraft.ids import SLOT_COUNT, GroupId
 from redraft.keyspace.sizes import KEY_BYTES, value_bytes
 from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.levels import MOVES
+from redraft.node.families.plans import follow_plan
 from redraft.node.moving import Moving
-from redraft.node.session import NO_REPLY
 from redraft.node.session_context import SessionContext
 from redraft.node.side import Side
 from redraft.node.slices import Steps
@@ -42,7 +42,6 @@ _NOT_SO_MANY = "ERR a shard is divided into 2 parts or more, and into no more th
 _NOT_A_NUMBER = "ERR shards and moves are whole numbers from 1 on"
 _HOW_TO_SPLIT = "ERR say REDRAFT SPLIT <shard> [AT <slot>|INTO <parts>] [AGAIN] [AFTER <move>]"
 
-_Change = TypeVar("_Change", SplitShard, MoveSlots)
 _admin = partial(
     command, flags="noscript no_multi admin", group="server", since="7.0.0", acl="admin dangerous", level=MOVES
 )
@@ -240,32 +239,7 @@ def split(context: SessionContext, argv: list[bytes]) -> Any:
         numbers = list(range(first, first + len(change.parts)))  # one for each part, or the table refuses
         return node.membership.change_moves(context.session, change, lambda: numbers)
 
-    return _follow_plan(context, argv, lambda: _plan_split(node.config.tables, group, asked), ask)
-
-
-def _follow_plan(
-    context: SessionContext, argv: list[bytes], plan: Callable[[], _Change | list[int]], ask: Callable[[_Change], Any]
-) -> Any:
-    """Ask for the change that a command plans. If `plan` finds nothing to change (it returns the numbers of moves, or
-    raises CommandError), this node's table may be old: then the node catches up, and plans again."""
-
-    session = context.session  # the context will be another client's
-
-    def outcome() -> _Change | list[int] | CommandError:
-        try:
-            return plan()
-        except CommandError as refusal:
-            return refusal
-
-    def once_caught_up() -> Any:
-        if isinstance(answer := outcome(), list | CommandError):
-            return answer
-        session.backlog.appendleft(argv)  # there is something to do after all
-        return NO_REPLY
-
-    if isinstance(change := outcome(), list | CommandError):
-        return context.node.membership.catch_up(session, once_caught_up)
-    return ask(change)
+    return follow_plan(context, argv, lambda: _plan_split(node.config.tables, group, asked), ask)
 
 
 def _plan_split(tables: Sequence[Table], group: GroupId, asked: _Division) -> SplitShard | list[int]:
@@ -320,7 +294,7 @@ def merge(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(f"ERR shard {to} cannot be merged into itself")
 
     ask = partial(_ask_to_move, context)
-    return _follow_plan(context, argv, lambda: _plan_merge(context.node.config.table, to, emptied), ask)
+    return follow_plan(context, argv, lambda: _plan_merge(context.node.config.table, to, emptied), ask)
 
 
 def _plan_merge(table: Table, to: GroupId, emptied: GroupId) -> MoveSlots | list[int]:
