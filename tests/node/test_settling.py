@@ -18,7 +18,7 @@ from redraft.server.recovery import Survivor, taking_over
 from redraft.slots import in_ranges, key_slot, ranges_of
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.memory_log import MemoryStorage
-from support.shards import WorldOfFour, WorldOfOne, finish_moves, know_each_other
+from support.shards import WorldOfFour, WorldOfOne, finish_moves, fleet_of_two_shards, know_each_other
 from support.tries import tries
 
 ONE, TWO, THREE = (GroupId(FIRST_SHARD_GROUP + place) for place in range(3))
@@ -112,6 +112,32 @@ def test_a_survivor_that_never_heard_of_a_second_shard_serves_the_slots_that_its
     replies = say(fleet, fleet[3].connect(), *[f"SET {key} v" for key in KEYS], "DBSIZE")
     assert replies == [b"OK"] * len(KEYS) + [len(KEYS)]
     assert say(fleet, fleet[3].connect(), "MULTI", "DBSIZE", "EXEC")[-1] == [len(KEYS)]
+
+
+def test_a_survivor_settles_a_slot_with_two_owners_where_the_settings_allow_no_lease() -> None:
+    fleet = fleet_of_two_shards()
+    for world in fleet.worlds.values():
+        drift = f"CONFIG SET max-clock-drift {world.settings.election_timeout}"
+        assert say(fleet, world.connect(), drift) == [b"OK"]
+    client, world, slot = fleet[1].connect(), fleet[3], key_slot(b"a")
+    assert say(fleet, client, "SET a old") == [b"OK"]
+    fleet.pass_time(RAFT_TICK_MS)
+    with deaf(world.node.sides[1].shard.raft):  # this log of the survivor ends before the seal
+        assert say(fleet, client, f"REDRAFT MOVE {slot} 1") == [[1]]
+        finish_moves(fleet)
+        assert say(fleet, client, "SET a new") == [b"OK"]
+        for node in (1, 2, 3):
+            fleet.kill(node)
+    take_over(NodeId(3), CONFIG_GROUP, world.config_log)
+    for group, image in world.storages.items():
+        take_over(NodeId(3), group, image.log)
+    fleet.start(3)
+    assert world.node.settings.max_clock_drift == world.node.settings.election_timeout
+    assert [side.shard.keyspace.database(0).size for side in world.node.sides] == [1, 1]
+    fleet.pass_time(40 * RAFT_TICK_MS)
+    assert world.node.config.table.recovery is Recovery.NONE
+    assert say(fleet, world.connect(), "GET a", "DBSIZE") == [b"new", 1]
+    assert [side.shard.keyspace.database(0).size for side in world.node.sides] == [1, 0]
 
 
 @pytest.mark.parametrize("seed", range(tries(4)))
