@@ -301,8 +301,8 @@ class Reads:
                 self._drop(found)
 
     def needs_ticks(self) -> bool:
-        """Whether reads wait for an answer, which only `tick` gives up."""
-        return bool(self._rounds)
+        """Whether reads wait for an answer, which only `tick` gives up, or for the tick that asks about them."""
+        return bool(self._rounds or self.gathered)
 
     def _drop(self, found: Round) -> None:
         del self._rounds[found.number]

@@ -23,7 +23,8 @@ whatever a client says counts as its work; the config group rests only after it.
 ticks, and only count them. Then the beats of the nodes are all that is left.
 
 Invariants: a further side is in `Node.awake` or rests, and the first one is always there; no member of a group rests
-whose leader's node was found silent.
+whose leader's node was found silent; nothing waits for a tick at a side that rests (`_needs_ticks`), and no such side
+hands its lead over.
 
 The file is long because when a group may rest and when it must wake both depend on which nodes are heard.
 """
@@ -95,6 +96,12 @@ class Asks(Protocol):
     def needs_ticks(self) -> bool: ...
 
 
+class Leads(Protocol):
+    """Knows whether the lead of a shard is being handed over."""
+
+    def hands_over(self) -> bool: ...
+
+
 class Ticks(Protocol):
     """Raft's clock, which may sleep."""
 
@@ -124,6 +131,9 @@ class Side(Sleeper, Protocol):
 
     @property
     def forwarding(self) -> Asks: ...
+
+    @property
+    def leadership(self) -> Leads: ...
 
     @property
     def reads(self) -> Hears: ...
@@ -233,7 +243,7 @@ class Resting:
         raft = side.shard.raft
         # A follower rests with its leader whatever level it knows of: its own table may be behind.
         may_begin = self._node.config.table.level >= (RESTING if side.place else ALL_RESTING)
-        if raft.rests and (side.idle_ticks == 1 or side.forwarding.needs_ticks() or side.reads.needs_ticks()):
+        if raft.rests and (side.idle_ticks == 1 or _needs_ticks(side)):
             # It got work after the rest was announced, or it has a timeout, which would not run during the rest.
             raft.wake(self._node.monotonic_ms(), 0)
         elif raft.rests and raft.leader_id in self._silent:  # it fell silent while this member waited for its disk
@@ -298,12 +308,14 @@ class Resting:
         assert sorted(awake) == [side.shard.group for side in self._node.sides if not (side.rests and side.place)]
         for raft, sleeper in self._sleepers():
             assert not (sleeper.rests and _follows(raft, self._silent)), "it rests with a leader that is silent"
+        for side in self._node.sides:
+            assert not (side.rests and (_needs_ticks(side) or side.leadership.hands_over())), "it rests and needs ticks"
 
     def _is_outside(self, side: Side, patience_ticks: int) -> bool:
         """Whether this node has nothing of a shard, knows who leads it, and has nothing to ask there."""
         raft = side.shard.raft
-        has_time = side.idle_ticks > patience_ticks
-        return has_time and raft.conf.is_unknown and raft.leader_id != NO_NODE and side.forwarding.is_idle
+        is_outside = side.idle_ticks > patience_ticks and raft.conf.is_unknown and raft.leader_id != NO_NODE
+        return is_outside and side.forwarding.is_idle and not _needs_ticks(side)
 
     def skip_ticks(self, ticks: int) -> None:
         """Count Raft ticks that were skipped because nothing was due."""
@@ -455,6 +467,12 @@ class Resting:
 def _follows(raft: RaftNode, peers: Collection[NodeId]) -> bool:
     """Whether a member's leader is one of some nodes. (One that is outside of its group follows nobody.)"""
     return raft.leader_id in peers and raft.leader_id in raft.conf.members()
+
+
+def _needs_ticks(side: Side) -> bool:
+    """Whether a client waits at a side for something that only a tick may bring. Such a side does not begin to rest,
+    and whoever makes this true at one that rests must stir it."""
+    return side.forwarding.needs_ticks() or side.reads.needs_ticks()
 
 
 def _has_work(side: Side, soon_ms: int) -> bool:

@@ -17,6 +17,7 @@ from redraft.keyspace.library import sha1
 from redraft.node.forwarded import ForwardedRequest
 from redraft.node.peers import Frame, Request, decode_frame
 from redraft.node.placing import TELL_AGAIN_TICKS
+from redraft.node.resting import LEAST_IDLE_TICKS
 from redraft.node.standing import Remembered
 from redraft.node.switch import LEADERS_MS
 from redraft.raft.messages import AppendReply, ConfState, EntryKind
@@ -171,6 +172,28 @@ def test_who_leads_a_shard_next_and_rests_at_once_takes_the_last_step(fleet: Fle
     run(fleet, 1000)
     assert move(fleet, 2, 4) == b"OK"
     assert fleet[4].node.sides[1].shard.raft.conf.voters == (4,)
+
+
+def test_reads_that_wait_at_a_node_which_lets_go_of_their_shard_are_answered_although_it_rests_soon(
+    fleet: Fleet,
+) -> None:
+    """They wait for entries that are not sent there any more."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    key = next(key for key in KEYS if place(fleet, key) == 1)
+    assert say(fleet, fleet[4].connect(), f"SET {key} v") == [b"OK"]
+    side = fleet[4].node.sides[1]
+    side.resting.patience_ticks, side.resting.many_awake = LEAST_IDLE_TICKS, 1  # as where a thousand are awake
+    fleet[2].connect().ask("REDRAFT REPLICAS 2 3")
+    readers: list[Client] = []
+    while side.shard.is_held:
+        assert len(readers) < 100
+        readers.append(fleet[4].connect())
+        readers[-1].ask(f"GET {key}")
+        run(fleet, RAFT_TICK_MS)
+    run(fleet, 2000)
+    assert [reader.replies() for reader in readers] == [[b"v"]] * len(readers)
+    assert side.rests
 
 
 def test_who_lets_go_of_a_shard_knows_how_far_its_log_went_also_when_it_starts_again(fleet: Fleet) -> None:

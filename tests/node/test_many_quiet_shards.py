@@ -211,6 +211,24 @@ def test_a_read_that_is_held_after_its_shard_has_begun_to_rest_is_answered() -> 
     assert [str(reply).split()[0] for reply in client.replies()] == ["CLUSTERDOWN"]
 
 
+def test_a_read_behind_the_question_of_a_client_that_has_gone_is_answered_although_its_shard_is_to_rest() -> None:
+    fleet = fleet_of_two_shards()
+    world = fleet[2]
+    gone, client = world.connect(), world.connect()
+    assert say(fleet, client, "SET a v") == [b"OK"]
+    while fleet[1].node.sides[1].idle_ticks < IDLE_TICKS:
+        fleet.pass_time(RAFT_TICK_MS)
+    with mock.patch.object(world.node.peers, "ask_read_index"):
+        assert say(fleet, gone, "GET a") == say(fleet, client, "GET a") == []
+    world.close(gone)
+    fleet.pass_time(RAFT_TICK_MS)
+    world.tick()
+    assert world.node.sides[1].shard.raft.rests
+    fleet._break(world.id, fleet[1].id)  # the leader is still heard
+    fleet.pass_time(6000)
+    assert [str(reply).split()[0] for reply in client.replies()] == ["CLUSTERDOWN"]
+
+
 def test_the_clocks_of_a_frame_cost_each_shard_the_same_however_many_are_awake() -> None:
     def cost(shards: int) -> float:
         node = Fleet(world=type("World", (SplitWorld,), {"shards": shards}))[1].node
