@@ -345,6 +345,7 @@ def _follow_settings(node: Node) -> None:
         lambda: node.observer.slowlog.trim(settings.slowlog_max_len): ("slowlog-max-len",),
         node.observer.follow_slots: ("cluster-slot-stats-enabled",),
         node.desk.follow_query_buffer_limit: ("client-query-buffer-limit",),
+        node.resting.follow_active_expire: ("active-expire",),
         lambda: _follow_password(node): ("requirepass",),
         lambda: _follow_secret(node): ("cluster-secret",),
     }

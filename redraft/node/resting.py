@@ -42,6 +42,7 @@ from redraft.node.room import RESERVE
 if TYPE_CHECKING:
     from redraft.clock import Clock
     from redraft.cluster.config_group import ConfigGroup
+    from redraft.keyspace.database import Database
     from redraft.node.clocks import Clocks
     from redraft.node.config_changes import ConfigChanges
     from redraft.node.desk import Desk
@@ -126,6 +127,7 @@ class Side(Sleeper, Protocol):
     place: int
     rests: bool
     room: Room
+    settings: Settings
     shard: Shard
     clocks: Clocks
 
@@ -364,7 +366,7 @@ class Resting:
         if side.place:  # else ticks go on
             self._node.liveness.on_rest(side.shard.group)
             self._rest_began_at[side.shard.group] = self._ticks
-        due_ms = [database.due[0][0] for database in side.shard.keyspace.parts() if database.due]
+        due_ms = [database.due[0][0] for database in _reaped(side) if database.due]
         if due_ms and side.shard.raft.leader is not None:
             left_ms = max(0, min(due_ms) - side.clocks.now_ms())
             deadline_ns = self._node.clock.monotonic_ns() + left_ms * 1_000_000
@@ -382,6 +384,12 @@ class Resting:
             self._expect_soon(raft.leader_id)  # a follower tells its leader that it wakes, and that one answers
         raft.wake(self._node.monotonic_ms(), ticks, silent_ticks)
         side.reads.on_alive(silent_ticks * self._node.settings.heartbeat_interval)
+
+    def follow_active_expire(self) -> None:
+        """`active-expire` has changed: wake the leaders that have keys to remove, for which they may have no timer."""
+        for side in self._node.sides:
+            if side.rests and side.shard.raft.leader is not None and any(each.due for each in _reaped(side)):
+                side.stir()
 
     # Other nodes.
 
@@ -475,6 +483,12 @@ def _needs_ticks(side: Side) -> bool:
     return side.forwarding.needs_ticks() or side.reads.needs_ticks()
 
 
+def _reaped(side: Side) -> list[Database]:
+    """The parts of a shard's keyspace from which its leader removes what has expired of its own accord (`reaper`)."""
+    keyspace = side.shard.keyspace
+    return keyspace.parts() if side.settings.active_expire else [keyspace.receipts]
+
+
 def _has_work(side: Side, soon_ms: int) -> bool:
     """Whether something is under way in a shard that is led here, or a key's time is over that soon."""
     by_ms = side.clocks.now_ms() + soon_ms
@@ -482,5 +496,5 @@ def _has_work(side: Side, soon_ms: int) -> bool:
         side.shard.has_writes()
         or side.replica.wants_tick()
         or side.room.over_bytes > 0
-        or any(database.is_due(by_ms) for database in side.shard.keyspace.parts())
+        or any(database.is_due(by_ms) for database in _reaped(side))
     )

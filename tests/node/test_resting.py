@@ -220,6 +220,46 @@ def test_a_shard_wakes_for_a_key_whose_time_is_over(fleet: Fleet) -> None:
     assert [len(side.shard.keyspace.databases[0]) for side in fleet[1].node.sides] == [0] * 4
 
 
+def configure(fleet: Fleet, line: str) -> None:
+    for world in fleet.worlds.values():
+        assert say(fleet, world.connect(), line) == [b"OK"]
+
+
+@pytest.mark.parametrize("on", ["CONFIG SET active-expire yes", "DEBUG SET-ACTIVE-EXPIRE 1"])
+def test_a_shard_rests_with_expired_keys_until_they_are_to_be_removed(fleet: Fleet, on: str) -> None:
+    configure(fleet, "CONFIG SET active-expire no")
+    assert say(fleet, fleet[1].connect(), *[f"SET {key} v PX 100" for key in KEYS]) == [b"OK"] * 4
+    fleet.pass_time(ALL_REST)
+    assert resting(fleet) == {1: [1, 2, 3], 2: [1, 2, 3], 3: [1, 2, 3]}
+    assert [len(side.shard.keyspace.databases[0]) for side in fleet[1].node.sides] == [1] * 4
+    configure(fleet, on)
+    fleet.pass_time(ALL_REST)
+    assert [len(side.shard.keyspace.databases[0]) for side in fleet[1].node.sides] == [0] * 4
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_a_key_that_expires_during_a_rest_is_hidden_although_nothing_removes_it(size: int) -> None:
+    fleet = impatient(Fleet(size, world=WorldOfFour, active_expire=False))
+    lead(fleet, 1, 1, 1, 1)
+    know_each_other(fleet)
+    client = fleet[1].connect()
+    assert say(fleet, client, *[f"SET {key} v PX {ALL_REST + 500}" for key in KEYS]) == [b"OK"] * 4
+    for _ in range(2):
+        fleet.pass_time(ALL_REST)
+        assert resting(fleet)[1] == [1, 2, 3]
+    assert [say(fleet, client, f"GET {key}") for key in KEYS] == [[None]] * 4
+
+
+def test_a_shard_wakes_for_a_receipt_whose_time_is_over_where_active_expire_is_off(fleet: Fleet) -> None:
+    configure(fleet, "CONFIG SET active-expire no once-window 12")
+    assert say(fleet, fleet[1].connect(), f"REDRAFT ONCE name INCR {KEYS[1]}") == [1]
+    fleet.pass_time(ALL_REST)
+    side = fleet[2].node.sides[1]
+    assert (side.rests, len(side.shard.keyspace.receipts)) == (True, 1)
+    fleet.pass_time(12_000)
+    assert len(side.shard.keyspace.receipts) == 0
+
+
 def test_a_blocked_client_is_served_and_told_in_time(fleet: Fleet) -> None:
     key = KEYS[1]
     waiting, late, other = fleet[1].connect(), fleet[3].connect(), fleet[3].connect()

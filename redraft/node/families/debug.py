@@ -155,7 +155,7 @@ def _reload(context: SessionContext) -> Any:
 
 @_sub("DEBUG SET-ACTIVE-EXPIRE", 3, summary="Have due keys removed by themselves (1) or only by writes (0)")
 def set_active_expire(context: SessionContext, argv: list[bytes]) -> Any:
-    context.node.settings.active_expire = parse.integer(argv[2]) != 0
+    context.node.settings.set_many([(b"active-expire", b"yes" if parse.integer(argv[2]) else b"no")])
     return OK
 
 
