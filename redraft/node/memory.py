@@ -6,7 +6,7 @@ all others, in the first frame of each link and then as things change, how far i
 each remembers the most that it has heard of every other. A leader also remembers the acknowledgements that it got, and
 a candidate the votes. What is remembered is told back. So a node that comes back with less hears of it from the first
 node that knows, and that one trusts it no more until it has caught up. What this node remembers of others, and tells
-them, is in `others`.
+them, is in `others`; what it concludes from their answers, in `hearing`.
 
 What the node knows of its own starts, and that it has forgotten something, is durable before anything is said.
 
@@ -36,7 +36,7 @@ The file is long because there are many ways to find out that something was forg
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -44,6 +44,7 @@ from msgspec import structs
 
 from redraft.errors import DamagedDataError
 from redraft.ids import CONFIG_GROUP, GroupId, NodeId, group_name
+from redraft.node.hearing import Hearing
 from redraft.node.others import MOST_GONE, Group, Host, Others, all_groups, awake_groups, voters_of
 from redraft.node.standing import NEW, GroupStanding, Had, Remembered, Standing, Start, has_forgotten, is_overtaken
 from redraft.raft.messages import Position
@@ -90,11 +91,6 @@ def _decode_lives(lives: bytes) -> Lives:
         return msgspec.json.decode(lives, type=Lives)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise DamagedDataError(f"what this node kept of its starts is damaged: {error}") from error
-
-
-def _are_most(nodes: set[NodeId], voters: Iterable[Collection[NodeId]]) -> bool:
-    """Whether some nodes are a majority of each of several sets of voters."""
-    return all(2 * len(nodes.intersection(each)) > len(each) for each in voters)
 
 
 class Memory:
@@ -350,58 +346,26 @@ class Memory:
 
     def _recollect(self, group: GroupId, raft: RaftNode) -> None:
         """Tell Raft how far this node must catch up, once it has heard all voters or may stop waiting for them."""
-        answers = {
-            peer: told for peer in sorted(self.others.standings) if (told := self._answer(peer, group)) is not None
-        }
-        halves = [half for half in (raft.conf.voters, raft.conf.outgoing) if half]
-        # A node removed from the cluster has left the group; this node may have forgotten that as well.
-        gone = set(self._node.members.gone(MOST_GONE)).union(*(self.others.standings[peer].gone for peer in answers))
-        others = voters_of(raft).union(*(told.voters for told in answers.values() if not told.has_left))
-        # A node that has left may have seen others join.
-        while more := {each for peer in others & answers.keys() for each in answers[peer].voters} - others:
-            others |= more
-        others -= gone | {raft.id}
-        forgetful = {raft.id, *(peer for peer, told in answers.items() if told.forgetful)}
-        is_new = self._lives.forgotten[group] == NEW
-        new = {peer for peer, told in answers.items() if told.is_new} | ({raft.id} if is_new else set())
-        most_forgot = _are_most(forgetful - new, halves)
-        # A better log may have more voters, and one of those may remember.
-        later = [told.voters for told in answers.values() if told.log_end > raft.log_end() and not told.has_left]
-        may_be_lost = most_forgot and _are_most(forgetful - new, filter(None, later))
-        has_most = 2 * (len(others & answers.keys()) + 1) > len(others) + 1
-        if not gone.isdisjoint(self._newest_voters(raft, answers.values())):
-            # A node that is gone cannot name those who came after it, so any node may have.
-            others |= self._all_nodes(answers) - gone - {raft.id}
-        has_all = others <= answers.keys()
-        may_go_on = may_be_lost or (has_most and is_new)
-        self._awaited[group] = sorted(others - answers.keys())
-        if not has_all and not (may_go_on and self._has_waited(group, raft)):
+        hearing = self._hearing(group, raft)
+        self._awaited[group] = hearing.awaited
+        if hearing.awaited and not (hearing.may_give_up and self._has_waited(group, raft)):
             return
-        heard = [told for peer, told in answers.items() if peer in others]
-        takes_best = _are_most(forgetful, halves) if has_all else may_be_lost
-        ends = [told.log_end for told in heard if not (told.has_left if takes_best else told.forgetful)]
-        # Who goes on unheard takes its log for the first: it may have led by that, and be the only one here to have it.
-        may_stand = takes_best or (not has_all and raft.log_end() >= max(ends, default=Position()))
-        if may_stand:
-            ends.append(raft.log_end())
-        floor = max(ends, default=Position())
-        if not raft.has_recollected and most_forgot and floor != Position():
-            is_remembered = has_all and any(not told.forgetful for told in heard)
+        floor, term, may_stand, is_remembered = hearing.conclude()
+        if not raft.has_recollected and hearing.most_forgot and floor != Position():
             self._say_what_is_lost(group, floor, is_remembered=is_remembered)
         if not raft.has_recollected and group in self._lives.put_back:
             raft.outwait_leases()
-        raft.recollect(floor, max((told.term for told in heard), default=raft.term), may_stand=may_stand)
+        raft.recollect(floor, term, may_stand=may_stand)
 
-    @staticmethod
-    def _newest_voters(raft: RaftNode, answers: Iterable[GroupStanding]) -> Iterable[NodeId]:
-        """The voters by the best log of a member that remembers; by this node's own if no such member was heard."""
-        remembering = [told for told in answers if told.voters and not told.forgetful]
-        return max(remembering, key=lambda told: told.log_end).voters if remembering else voters_of(raft)
-
-    def _all_nodes(self, peers: Iterable[NodeId]) -> set[NodeId]:
-        """The nodes of the cluster, as far as this node and some others know."""
-        told = (self._answer(peer, CONFIG_GROUP) for peer in peers)
-        return {*self._node.config.table.nodes}.union(*(each.voters for each in told if each is not None))
+    def _hearing(self, group: GroupId, raft: RaftNode) -> Hearing:
+        """What other nodes have told of a group since they heard of this life."""
+        node, standings = self._node, self.others.standings
+        answers = {peer: told for peer in sorted(standings) if (told := self._answer(peer, group)) is not None}
+        # This node may have forgotten who has come and gone.
+        gone = set(node.members.gone(MOST_GONE)).union(*(standings[peer].gone for peer in answers))
+        of_config = [told.voters for peer in answers if (told := self._answer(peer, CONFIG_GROUP)) is not None]
+        nodes = set(node.config.table.nodes).union(*of_config)
+        return Hearing(raft, answers, is_new=self._lives.forgotten[group] == NEW, gone=gone, nodes=nodes)
 
     def _has_waited(self, group: GroupId, raft: RaftNode) -> bool:
         """Whether this node has waited long enough for the absent voters."""

@@ -670,3 +670,23 @@ def test_two_that_have_forgotten_are_no_majority_if_a_better_log_has_five_voters
     fleet.start(5)
     fleet.pass_time(4000)
     read_all(fleet, "a", 1)
+
+
+def test_who_has_forgotten_that_a_voter_became_a_learner_does_not_wait_for_a_log_like_that_one_s() -> None:
+    """The learner has an entry more than the other voter, and cannot be elected."""
+    fleet = Fleet(3, auto_rebalance=False)
+    fleet.elect(1)
+    write(fleet, "a", 3)
+    put_back = fleet[1].copy()
+    with mock.patch.object(Placing, "tick"):
+        fleet[1].node.shard.raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(3)),), b"0"))
+        write(fleet, "b", 3)
+        fleet.pass_time(300)
+        fleet.cut(2)
+        assert say(fleet, fleet[1].connect(), "SET c 1") == []
+        fleet.kill(1)
+        put_back()
+        fleet.heal()
+        fleet.start(1)
+        fleet.pass_time(10_000)
+        read_all(fleet, "b", 3)

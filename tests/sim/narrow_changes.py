@@ -48,8 +48,9 @@ class NarrowChanges(Occasions):
             if self._chaos.stopped or self._chaos.copied is not None or not machine.up or events.now_ns >= until_ns:
                 return
             for _, raft in machine.rafts():
-                if raft.leader is not None and raft.conf.learners and raft.conf == raft.applied_conf:
-                    self._narrow(machine, raft.conf, put_back)
+                conf = raft.conf
+                if raft.leader is not None and conf.learners and conf.voters[1:] and conf == raft.applied_conf:
+                    self._narrow(machine, conf, put_back)
                     return
             events.after(LOOK_NS, look)
 

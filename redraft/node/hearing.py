@@ -1,0 +1,100 @@
+"""What a forgetful member concludes from the answers of other nodes: whom it must hear, and which log it must match.
+
+Theory (`raft.forgetting` says why this is safe). The member's own configuration may be an old one, so it also hears the
+voters that the others name, and those that these name in turn. Its *floor* is the best log of a member that remembers
+and could be elected. A learner's log is no floor: what only a learner has is not committed, and no candidate might
+match it.
+
+What this leaves out: for how long the member waits for those who do not answer (`memory`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from typing import TYPE_CHECKING, NamedTuple
+
+from redraft.ids import NodeId, Term
+from redraft.node.others import voters_of
+from redraft.raft.messages import Position
+
+if TYPE_CHECKING:
+    from redraft.node.standing import GroupStanding
+    from redraft.raft.member import RaftNode
+
+
+class Conclusion(NamedTuple):
+    """What a member goes on with (see `RaftNode.recollect`)."""
+
+    floor: Position
+    term: Term
+    may_stand: bool
+    is_remembered: bool
+    """Whether all were heard, and one of them has forgotten nothing."""
+
+
+class Hearing:
+    """The answers that a forgetful member has of one group, at one moment."""
+
+    def __init__(
+        self, raft: RaftNode, answers: Mapping[NodeId, GroupStanding], *, is_new: bool, gone: set[NodeId],
+        nodes: set[NodeId],
+    ) -> None:  # fmt: skip
+        """`is_new`: the member is forgetful only because its log is new. `gone` are the nodes that were removed from
+        the cluster, and `nodes` all that are known to be in it."""
+        self._raft, self._answers = raft, answers
+        self._halves = [half for half in (raft.conf.voters, raft.conf.outgoing) if half]
+        self._forgetful = {raft.id, *(peer for peer, told in answers.items() if told.forgetful)}
+        new = {peer for peer, told in answers.items() if told.is_new} | ({raft.id} if is_new else set())
+        self.most_forgot = _are_most(self._forgetful - new, self._halves)
+        """Whether most voters have lost something, by this member's own configuration."""
+        # A better log may have more voters, and one of those may remember.
+        later = [told.voters for told in answers.values() if told.log_end > raft.log_end() and not told.has_left]
+        self._may_be_lost = self.most_forgot and _are_most(self._forgetful - new, filter(None, later))
+        self._asked = self._named() - gone - {raft.id}
+        has_most = 2 * (len(self._asked & answers.keys()) + 1) > len(self._asked) + 1
+        self.may_give_up = self._may_be_lost or (has_most and is_new)
+        """Whether this member may go on without the awaited nodes, once it has waited for them."""
+        if not gone.isdisjoint(self._newest_voters()):
+            # A node that is gone cannot name those who came after it, so any node may have.
+            self._asked |= nodes - gone - {raft.id}
+        self.awaited = sorted(self._asked - answers.keys())
+        """The nodes that must be heard, and have not answered."""
+
+    def _named(self) -> set[NodeId]:
+        """The voters that this member and the others know of."""
+        answers = self._answers
+        named = voters_of(self._raft).union(*(told.voters for told in answers.values() if not told.has_left))
+        # A node that has left may have seen others join.
+        while more := {each for peer in named & answers.keys() for each in answers[peer].voters} - named:
+            named |= more
+        return named
+
+    def _newest_voters(self) -> Iterable[NodeId]:
+        """The voters by the best log of a member that remembers; by this member's own if no such member was heard."""
+        remembering = [told for told in self._answers.values() if told.voters and not told.forgetful]
+        return max(remembering, key=lambda told: told.log_end).voters if remembering else voters_of(self._raft)
+
+    def conclude(self) -> Conclusion:
+        """Go on with the answers that are there."""
+        raft, has_all = self._raft, not self.awaited
+        heard = {peer: told for peer, told in self._answers.items() if peer in self._asked}
+        takes_best = _are_most(self._forgetful, self._halves) if has_all else self._may_be_lost
+        ends = [
+            told.log_end
+            for peer, told in heard.items()
+            if (peer in told.voters or told.has_left) and not (told.has_left if takes_best else told.forgetful)
+        ]
+        floor = max(ends, default=Position())
+        # Who goes on unheard takes its log for the first: it may have led by that, and be the only one here to have it.
+        may_stand = takes_best or (not has_all and raft.log_end() >= floor)
+        return Conclusion(
+            floor=max(floor, raft.log_end()) if may_stand else floor,
+            term=max((told.term for told in heard.values()), default=raft.term),
+            may_stand=may_stand,
+            is_remembered=has_all and any(not told.forgetful for told in heard.values()),
+        )
+
+
+def _are_most(nodes: set[NodeId], voters: Iterable[Collection[NodeId]]) -> bool:
+    """Whether some nodes are a majority of each of several sets of voters."""
+    return all(2 * len(nodes.intersection(each)) > len(each) for each in voters)
