@@ -11,7 +11,9 @@ and acknowledge; now they wait for the third, which refuses them.
 So it is enough that one of each two reaches the other. And a node that takes part has been met by all: should it be
 gone for good, nobody waits for it.
 
-Once all have let it in, the founder records that durably, and never waits for them again.
+Once all have let it in, the founder records that durably, and never waits for them again. If it has lost that
+record, it does not wait for those who were removed since: the node that tells of their removal has the config table,
+and would have refused another incarnation.
 
 What is left out: a list all of whose nodes were emptied founds anew, unless a later member is heard (`server.callers`).
 """
@@ -49,13 +51,21 @@ class Founding:
 
     def on_let_in(self, peer: NodeId) -> None:
         """A node knows this one from now on by its incarnation, and by no other. Raises StorageError."""
+        self._stop_waiting(peer, "has been met")
+
+    def on_gone(self, nodes: Iterable[NodeId]) -> None:
+        """A node that has accepted this one says that some were removed from the cluster. Raises StorageError."""
+        for node in nodes:
+            self._stop_waiting(node, "was removed from the cluster")
+
+    def _stop_waiting(self, peer: NodeId, why: str) -> None:
         if peer not in self.awaited:
             return
         if self.awaited == {peer}:
             self._on_founded()
         self.awaited.discard(peer)
         if self.awaited:
-            log.info("node %d has been met; to be met yet: %s", peer, self._shown())
+            log.info("node %d %s; to be met yet: %s", peer, why, self._shown())
         else:
             log.info("all nodes of the new cluster have met: it is founded")
 

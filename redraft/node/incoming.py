@@ -234,6 +234,8 @@ class Incoming:
                 side.clocks.on_word(words[side.shard.group], is_late=is_late)
         node.liveness.on_frame(sender)
         node.resting.on_frame(sender)
+        if node.founding.under_way and frame.standings:
+            node.founding.on_gone(frame.standings[-1].gone)
         if node.founding.under_way:
             self._early.update((sender, standing) for standing in frame.standings)
         else:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from redraft.addresses import is_anywhere
 from redraft.errors import OLD_COPY, OldCopyError
-from redraft.ids import NO_NODE, GroupId, NodeId
+from redraft.ids import GroupId, NodeId
 from redraft.node.peer_greeting import REMOVED
 
 if TYPE_CHECKING:
@@ -249,11 +249,11 @@ class Members:
     def is_stranger(self, peer: NodeId) -> bool:
         """Whether a node is known never to have been a member. This node can know that only while it hears the config
         group's leader. Otherwise it may be behind, and must listen to unknown nodes, since the leader may be one of
-        them. (A learner takes the last leader for the current one for ever.)"""
+        them."""
         config = self._node.config
         leader = config.raft.leader_id
         known = {*config.table.nodes, *self.in_groups(), leader}
-        return peer not in known and not self.is_gone(peer) and leader != NO_NODE and self.is_heard(leader)
+        return peer not in known and not self.is_gone(peer) and config.raft.has_live_leader() and self.is_heard(leader)
 
     def check_age(self, newcomer: NodeId) -> None:
         """Raise OldCopyError if a node of this cluster shows that this one's directory is an old copy.

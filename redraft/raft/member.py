@@ -199,6 +199,11 @@ class RaftNode:
         """The term and the index of the last durable entry."""
         return Position(self._log.known_term(self._log.stable), self._log.stable)
 
+    def has_live_leader(self) -> bool:
+        """Whether this member leads, rests with its leader, or has heard it within an election's time. `leader_id`
+        alone does not say so: a member that may not stand keeps the last one for ever."""
+        return self.leader_id != NO_NODE and (self.leader is not None or self.rests or self._promise.ticks > 0)
+
     def unapplied(self) -> list[Entry]:
         """The entries of the log that are not applied yet, committed or not."""
         return self._log.entries(Index(self._applied + 1), 1 << 62) if self._applied < self.last_index else []

@@ -14,7 +14,7 @@ from redraft.node.frames import framed
 from redraft.node.peer_greeting import NONCE_BYTES, OUTCAST, REFUSED, Cluster, GreetingError, Introduction
 from redraft.node.peers import Frame, decode_frame, encode_frame
 from redraft.raft.messages import ConfState, Heartbeat, SnapshotMeta
-from support.fleet import Fleet
+from support.fleet import Fleet, deaf
 from support.greeting import ask, beat_of, greet, speak
 from support.processes import ReplyError
 from support.world import Client, World
@@ -370,6 +370,19 @@ def test_who_leads_is_no_stranger_to_a_node_that_is_behind() -> None:
     assert behind.config.raft.leader_id == 9
     assert not behind.members.is_stranger(NodeId(9))
     assert behind.members.is_stranger(NodeId(8))
+
+
+def test_a_learner_listens_to_a_leader_that_it_does_not_know_though_the_node_of_the_last_one_is_still_there() -> None:
+    """It stands for no election, so it would take that node for the leader for ever."""
+    fleet = Fleet()
+    fleet.add(NodeId(4))
+    new = fleet[4].node
+    new.config.raft.step(Heartbeat(sender=NodeId(1), to=NodeId(4), term=Term(1), commit=Index(0), round=1))
+    assert new.members.is_stranger(NodeId(9))
+    with deaf(new.config.raft):
+        fleet.pass_time(2000)
+    assert (new.config.raft.leader_id, new.members.is_heard(NodeId(1))) == (1, True)
+    assert not new.members.is_stranger(NodeId(9))
 
 
 def test_who_was_let_in_while_nobody_knew_and_is_no_member_is_cut() -> None:

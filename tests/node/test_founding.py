@@ -180,3 +180,22 @@ def test_who_was_told_of_nodes_that_cannot_be_met_says_what_to_do() -> None:
 def test_who_is_of_a_cluster_joins_no_other() -> None:
     [error] = World().connect().pipeline("REDRAFT INVITE 10.0.0.1:6379")
     assert str(error).startswith("ERR this is node 1 of a cluster already: who joins was started with --await-cluster")
+
+
+def test_a_founder_that_has_not_noted_the_founding_does_not_wait_for_one_that_was_removed_since() -> None:
+    """Its disk was put back to before it had met all, or it had stopped just then."""
+    fleet = Fleet()
+    fleet.elect(1)
+    fleet.pass_time(1000)
+    client = fleet[1].connect()
+    client.ask("REDRAFT REMOVE 2")
+    fleet.pass_time(3000)
+    assert client.replies() == [b"OK"]
+    fleet.kill(2)
+    fleet.kill(3)
+    fleet.start(3)
+    founded = []
+    fleet[3].node.founding.begin([NodeId(2)], lambda: founded.append(True))
+    fleet.pass_time(3000)
+    assert founded == [True]
+    assert say(fleet, fleet[3].connect(), "SET k v") == [b"OK"]
