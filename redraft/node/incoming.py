@@ -278,7 +278,8 @@ class Incoming:
         side = self._find(group)
         if side is not None and not side.shard.raft.knows_from_outside(leader, term):
             side.stir()
-            side.shard.raft.hear_of_leader(leader, term)
+            record = self._node.config.table.shards.get(side.shard.group)
+            side.shard.raft.hear_of_leader(leader, term, is_replica=record is not None and leader in record.replicas)
 
     def _side_of(self, group: int) -> Side | None:
         """This node's side of a shard, which ticks visit from now on; None if it has no such shard."""

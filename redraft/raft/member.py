@@ -339,15 +339,18 @@ class RaftNode:
         """Whether this member is outside the group, and already knows that `leader` leads it in `term`."""
         return self.conf.is_unknown and (self.leader_id, self.term) == (leader, term)
 
-    def hear_of_leader(self, leader: NodeId, term: Term) -> None:
+    def hear_of_leader(self, leader: NodeId, term: Term, *, is_replica: bool = False) -> None:
         """Learn of a leader that does not count this node as a member, so that requests can be sent there. This holds
         until newer information arrives.
 
         A member that stood for election before it heard of its removal may be in a later term than the group. It tells
         the leader so, as it would answer a heartbeat: that costs one election, and else it would never know a leader.
+        The same holds outside a group whose voters were all put back to an earlier term, where it would keep the last
+        leader for ever. But then only a leader that `is_replica` by the config table is told: another one may be an old
+        copy of a former voter, which would elect itself in a later term than the real leader's.
         """
         if term < self.term:
-            if self.leader_id == NO_NODE:
+            if self.leader_id == NO_NODE or (is_replica and self.conf.is_unknown):
                 self._elapsed_ticks = 0
                 self._tell_term(leader)
         elif self.leader is None:

@@ -14,6 +14,7 @@ from redraft.cluster.slot_moves import MoveSlots
 from redraft.cluster.table import Table
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
 from redraft.keyspace.library import sha1
+from redraft.node.balance import Balance
 from redraft.node.forwarded import ForwardedRequest
 from redraft.node.peers import Frame, Request, decode_frame
 from redraft.node.placing import TELL_AGAIN_TICKS
@@ -1044,3 +1045,84 @@ def test_two_whose_logs_are_new_begin_a_shard_without_the_third() -> None:
     fleet.kill(3)
     run(fleet, 10_000)
     assert any(fleet[node].node.sides[1].is_in_charge() for node in (1, 2))
+
+
+class WorldOfSingles(SplitWorld):
+    """One with two shards, each of which one node holds."""
+
+    copies = 1
+
+
+def fleet_of_singles() -> Fleet:
+    """Three nodes; the second holds the second shard, which has the key `a`."""
+    fleet = Fleet(3, world=WorldOfSingles, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet[1].node.config.raft.campaign()
+    run(fleet, 1000)
+    assert fleet[1].node.config.table.shards[GroupId(2)].replicas == (2,)
+    assert say(fleet, fleet[3].connect(), "SET a 1") == [b"OK"]
+    return fleet
+
+
+def test_who_has_nothing_of_a_shard_is_served_though_its_only_node_was_put_back_to_an_earlier_term() -> None:
+    """A leader takes a command that may wait only in the term that the sender knows, and a term never goes back."""
+    fleet = fleet_of_singles()
+    assert say(fleet, fleet[3].connect(), "RPUSH {a}list x") == [1]
+    put_back = fleet[2].copy()
+    for _ in range(3):
+        fleet.kill(2)
+        fleet.start(2)
+        run(fleet, 200)
+    fleet.kill(2)
+    put_back()
+    fleet.start(2)
+    run(fleet, 5000)
+    client = fleet[3].connect()
+    client.ask("BLPOP {a}list 0")
+    assert answers(fleet, client) == [[b"{a}list", b"x"]]
+
+
+def test_who_has_nothing_of_a_shard_learns_its_leader_though_its_nodes_were_put_back_to_an_earlier_term() -> None:
+    fleet = Fleet(5, world=WorldOfFew, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet[1].node.config.raft.campaign()
+    run(fleet, 3000)
+    holding = fleet[1].node.config.table.shards[GroupId(2)].replicas
+    assert holding == (3, 4)
+    key = next(key for key in KEYS if place(fleet, key) == 1)
+    assert say(fleet, fleet[1].connect(), f"SET {key} 1") == [b"OK"]
+    put_backs = [fleet[node].copy() for node in holding]
+    for node in (3, 4, 3, 4):
+        fleet.kill(node)
+        fleet.start(node)
+        fleet[7 - node].node.sides[1].stir()
+        run(fleet, 2000)
+    last = fleet[1].node.sides[1].shard.raft.leader_id
+    for node, put_back in zip(holding, put_backs, strict=True):
+        fleet.kill(node)
+        put_back()
+    for node in holding:
+        fleet.start(node)
+    with mock.patch.object(Balance, "hand_over"):  # else the lead might go back to the last leader
+        with mock.patch.object(fleet[last].node.sides[1].shard.raft, "campaign"):  # the other one is elected
+            run(fleet, 3000)
+        run(fleet, 5000)
+        client = fleet[1].connect()
+        client.ask(f"GET {key}")
+        assert answers(fleet, client) == [b"1"]
+
+
+def test_a_node_that_is_put_back_to_when_it_alone_had_a_shard_lets_go_of_it_if_its_term_is_an_earlier_one() -> None:
+    """Were it told the term by those who have nothing of the shard, it would elect itself in the next one."""
+    fleet = fleet_of_singles()
+    put_back = fleet[2].copy()
+    assert move(fleet, 2, 3) == b"OK"
+    assert say(fleet, fleet[3].connect(), "SET a 2") == [b"OK"]
+    run(fleet, 2000)
+    fleet.kill(3)
+    fleet.start(3)
+    run(fleet, 2000)
+    fleet.kill(2)
+    put_back()
+    fleet.start(2)
+    run(fleet, 3000)
+    assert holders(fleet, 1) == [3]
+    assert say(fleet, fleet[2].connect(), "GET a") == [b"2"]
