@@ -14,6 +14,7 @@ from sim.events import MS, SECOND
 from sim.occasions import Occasions
 
 if TYPE_CHECKING:
+    from redraft.raft.member import RaftNode
     from redraft.raft.messages import ConfState
     from sim.chaos import Chaos
     from sim.clients import Clients
@@ -48,9 +49,8 @@ class NarrowChanges(Occasions):
             if self._chaos.stopped or self._chaos.copied is not None or not machine.up or events.now_ns >= until_ns:
                 return
             for _, raft in machine.rafts():
-                conf = raft.conf
-                if raft.leader is not None and conf.learners and conf.voters[1:] and conf == raft.applied_conf:
-                    self._narrow(machine, conf, put_back)
+                if _is_about_to_change(raft):
+                    self._narrow(machine, raft.conf, put_back)
                     return
             events.after(LOOK_NS, look)
 
@@ -79,3 +79,11 @@ class NarrowChanges(Occasions):
 
     def _numbers(self, nodes: Iterable[NodeId]) -> list[int]:
         return [machine.number for node in nodes if (machine := self._cluster.machine_of(node)) is not None]
+
+
+def _is_about_to_change(raft: RaftNode) -> bool:
+    """Whether a member leads several voters and a learner that has begun to follow: that soon votes, or leaves."""
+    conf, leader = raft.conf, raft.leader
+    if leader is None or len(conf.voters) < 2 or conf != raft.applied_conf:
+        return False
+    return any(leader.followers[node].match for node in conf.learners if node != raft.id)
