@@ -346,8 +346,9 @@ class RaftNode:
         A member that stood for election before it heard of its removal may be in a later term than the group. It tells
         the leader so, as it would answer a heartbeat: that costs one election, and else it would never know a leader.
         The same holds outside a group whose voters were all put back to an earlier term, where it would keep the last
-        leader for ever. But then only a leader that `is_replica` by the config table is told: another one may be an old
-        copy of a former voter, which would elect itself in a later term than the real leader's.
+        leader for ever. While it knows a leader, it tells only one that `is_replica` by its config table: another one
+        may be an old copy of a former voter, which would then elect itself in a later term than the real leader's.
+        That lessens the danger, and does not end it: the table may be old.
         """
         if term < self.term:
             if self.leader_id == NO_NODE or (is_replica and self.conf.is_unknown):

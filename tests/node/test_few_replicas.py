@@ -952,14 +952,22 @@ def test_who_has_forgotten_hears_who_took_the_place_of_a_node_that_has_left_the_
     assert answers(fleet, client) == [b"v"]
 
 
-def test_a_copy_that_was_made_while_a_log_was_new_does_not_take_that_log_for_the_first() -> None:
-    """Node 2 has acknowledged a write since, which only node 3 has, and that is down for longer than a node may be."""
-    fleet = Fleet(3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False, node_gone_after=5)
+def fleet_that_knows_copies(*, node_gone_after: int) -> Fleet:
+    """Three nodes with one shard; the second has noted when its directory was made, so it would recognise a copy."""
+    fleet = Fleet(
+        3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False, node_gone_after=node_gone_after
+    )
     fleet[2].born_ns = 1
     fleet.kill(2)
     fleet.start(2)
     fleet.elect()
     know_each_other(fleet)
+    return fleet
+
+
+def test_a_copy_that_was_made_while_a_log_was_new_does_not_take_that_log_for_the_first() -> None:
+    """Node 2 has acknowledged a write since, which only node 3 has, and that is down for longer than a node may be."""
+    fleet = fleet_that_knows_copies(node_gone_after=5)
     with mock.patch.object(fleet[2].node.memory, "_become_whole"):
         assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
         run(fleet, 8000)
@@ -990,12 +998,7 @@ def begin_second_shard(fleet: Fleet) -> None:
 
 def test_who_has_forgotten_does_not_go_on_with_one_whose_log_is_merely_new() -> None:
     """Node 3 has begun the shard and got nothing of it, node 2 has forgotten a write, and node 1 has that."""
-    fleet = Fleet(3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False, node_gone_after=2)
-    fleet[2].born_ns = 1
-    fleet.kill(2)
-    fleet.start(2)
-    fleet.elect()
-    know_each_other(fleet)
+    fleet = fleet_that_knows_copies(node_gone_after=2)
     begin_second_shard(fleet)
     with deaf(fleet[3].node.sides[1].shard.raft):
         run(fleet, 8000)
