@@ -54,6 +54,7 @@ from redraft.node.moving import Moving
 from redraft.node.node import Node
 from redraft.node.notifications import Notifications
 from redraft.node.observer import Observer
+from redraft.node.others import all_groups
 from redraft.node.pace import Pace, raft_config
 from redraft.node.pause import Pause
 from redraft.node.placing import Placing
@@ -397,9 +398,10 @@ def begin_to_serve(node: Node, persist: Callable[[list[Persist]], None]) -> None
             persist(persists)
             node.on_persisted(persists)
 
-    rafts = [node.config.raft, *(side.shard.raft for side in node.sides)]
-    for raft in rafts:
-        if raft.is_alone and not node.founding.under_way:  # others may know better than to let it in
+    rafts = dict(all_groups(node))
+    for group, raft in rafts.items():
+        # Others may know better than to let a founder in, or that a shard has gone elsewhere.
+        if raft.is_alone and not node.founding.under_way and group not in node.memory.held_back:
             raft.campaign()
     settle()
     node.end_loading()
@@ -409,7 +411,7 @@ def begin_to_serve(node: Node, persist: Callable[[list[Persist]], None]) -> None
         side.notifications.follow()
         side.leadership.follow()
     settle()
-    if all(raft.is_alone for raft in rafts):
+    if all(raft.is_alone for raft in rafts.values()):
         for _ in range(TABLE_STEPS):
             node.membership.tick()
             settle()

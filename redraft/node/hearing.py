@@ -54,8 +54,8 @@ class Hearing:
         has_most = 2 * (len(self._asked & answers.keys()) + 1) > len(self._asked) + 1
         self.may_give_up = self._may_be_lost or (has_most and is_new)
         """Whether this member may go on without the awaited nodes, once it has waited for them."""
-        if not gone.isdisjoint(self._newest_voters()):
-            # A node that is gone cannot name those who came after it, so any node may have.
+        if raft.is_alone or not gone.isdisjoint(self._newest_voters()):
+            # A node that is gone cannot name those who came after it, nor can this one: so any node may have.
             self._asked |= nodes - gone - {raft.id}
         self.awaited = sorted(self._asked - answers.keys())
         """The nodes that must be heard, and have not answered."""

@@ -19,6 +19,10 @@ while, and then it goes on. What it has heard from others by then is out of date
 So a process that is told of a later life of its node begins a new life itself, with a higher number: it has to hear
 everybody again, and the copy is known by a start that it lacks.
 
+The only voter of a shard needs nobody's vote, but its disk may be from before the shard went to other nodes. So in a
+cluster it is forgetful like any other member, and at a start it gives the other nodes a moment to say so before it
+leads. Only a node that is a cluster by itself goes on with what it has.
+
 Where most voters have forgotten something, those who are there go on in the end. A power cut has taken no more than the
 last second from them, which is what `everysec` allows, so they wait but a moment. But where a whole disk was put back,
 the others may have days that are missing here, and be on their way: they are waited for until they count as gone
@@ -58,7 +62,8 @@ MOST_STARTS = 16
 """How many of its last starts a node remembers, and tells others."""
 PATIENCE_ELECTIONS = 4
 """Where most voters have lost what was not synced, they wait for the others for so many election timeouts. So does a
-node that has begun the log of a group, where most voters are there and nobody knows of an earlier one."""
+node that has begun the log of a group, where most voters are there and nobody knows of an earlier one; and the only
+voter of a shard when it starts."""
 
 
 class Lives(msgspec.Struct):
@@ -113,6 +118,8 @@ class Memory:
         """How many ticks ago this node was last told that it has forgotten something."""
         self._awaited: dict[GroupId, list[NodeId]] = {}
         """Whom this node has yet to hear in each group in which it has forgotten something."""
+        self.held_back: set[GroupId] = set()
+        """The shards of which this node was the only voter at its start, until it has heard all other nodes."""
 
     # Starting and keeping.
 
@@ -132,12 +139,19 @@ class Memory:
         for group, raft in self._rafts():
             raft.had = lives.left.get(group, Had()).log_end
             if group in lives.forgotten:
-                if raft.is_alone:
+                if self._is_by_itself(raft):
                     del lives.forgotten[group]
                     lives.put_back.discard(int(group))
                 else:
                     raft.forget()
+            if raft.is_alone and raft.term and not self._is_by_itself(raft):
+                raft.hold_back(PATIENCE_ELECTIONS)
+                self.held_back.add(group)
         self._keep_lives()
+
+    def _is_by_itself(self, raft: RaftNode) -> bool:
+        """Whether no other node can have gone on in a group without this one."""
+        return raft.is_alone and self._node.config.raft.is_alone
 
     def _ends(self) -> dict[int, Position]:
         return {int(group): Position(raft.term, raft.last_index) for group, raft in self._rafts()}
@@ -150,10 +164,11 @@ class Memory:
     def begin_group(self, group: GroupId, raft: RaftNode) -> None:
         """The log of a group is new here. If this node had one that was lost, only the others know: so it counts as
         forgetful, until it has heard them. (Where the group is new to all, that takes a moment.)"""
-        if not raft.is_alone and not raft.conf.is_unknown:
+        may_have_had = not self._is_by_itself(raft) and self._may_have_had(group)
+        if (may_have_had or not raft.is_alone) and not raft.conf.is_unknown:
             lives = self._lives
             lives.forgotten[group] = NEW
-            if self._may_have_had(group):  # only with a whole disk is an entry of the config group lost
+            if may_have_had:  # only with a whole disk is an entry of the config group lost
                 lives.forgotten[group] = Remembered(number=lives.number)
                 lives.put_back.add(int(group))
             self._forgetful_ticks = 0
@@ -196,7 +211,7 @@ class Memory:
         """The whole disk is an older one, so more may have been promised in any group."""
         lives = self._lives
         for group, raft in self._rafts():
-            if not raft.is_alone:
+            if not self._is_by_itself(raft):
                 lives.put_back.add(int(group))
                 if lives.forgotten.get(group, NEW) == NEW:  # a log that was new when the copy was made is so no more
                     lives.forgotten[group] = Remembered(number=lives.number, position=ends[group])
@@ -237,11 +252,21 @@ class Memory:
                 self._hear_of_itself(sender, told, raft)
         self.others.keep_new_start()
         self._follow()
+        if self.held_back and self.others.standings.keys() >= voters_of(self._node.config.raft) - {self._node.id}:
+            self._stand_where_alone()
+
+    def _stand_where_alone(self) -> None:
+        """All nodes were heard, so this one knows whether it has forgotten something."""
+        for side in self._node.sides:
+            if side.shard.group in self.held_back and side.shard.raft.is_alone:
+                side.shard.raft.campaign()
+                side.stir()
+        self.held_back = set()
 
     def _hear_of_itself(self, sender: NodeId, told: GroupStanding, raft: RaftNode) -> None:
         """Check whether another node remembers more of this node's promises than this node has."""
         if not raft.conf.is_unknown and has_forgotten(self._lives.starts, told.group, told.of_you):
-            if not raft.is_alone and is_overtaken(self._lives.starts, told.of_you):
+            if not self._is_by_itself(raft) and is_overtaken(self._lives.starts, told.of_you):
                 self._follow_later_life(told.of_you.newest().number)
             self._forget(GroupId(told.group), raft, told.of_you.as_of_newest(), f"node {sender} remembers")
 
@@ -281,7 +306,7 @@ class Memory:
     # What this node has forgotten itself.
 
     def _forget(self, group: GroupId, raft: RaftNode, known: Remembered, who: str) -> None:
-        if raft.is_alone:
+        if self._is_by_itself(raft):
             # It goes on with what it has. Others must hear that, or they would distrust it when they join the group.
             self._lives.forgotten[group] = known
             self._say_what_is_lost(group, raft.log_end(), is_remembered=True)
@@ -354,7 +379,7 @@ class Memory:
         if not raft.has_recollected and hearing.most_forgot and floor != Position():
             self._say_what_is_lost(group, floor, is_remembered=is_remembered)
         if not raft.has_recollected and group in self._lives.put_back:
-            raft.outwait_leases()
+            raft.hold_back(1)  # another copy of this member may have led until now, with a lease
         raft.recollect(floor, term, may_stand=may_stand)
 
     def _hearing(self, group: GroupId, raft: RaftNode) -> Hearing:

@@ -70,6 +70,9 @@ class Host(Protocol):
     settings: Settings
 
     @property
+    def id(self) -> NodeId: ...
+
+    @property
     def disk_watch(self) -> HasDisk: ...
 
     @property

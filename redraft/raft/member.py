@@ -505,9 +505,9 @@ class RaftNode:
         self._forgetting.become_whole()
         self.forget()
 
-    def outwait_leases(self) -> None:
-        """Vote for nobody for an election's time: another copy of this member may have led until now, with a lease."""
-        self._promise.prolong(self._config.election_ticks)
+    def hold_back(self, elections: int) -> None:
+        """Vote for nobody for so many election timeouts, and stand only if told to (`campaign`)."""
+        self._promise.prolong(elections * self._config.election_ticks)
 
     def recollect(self, floor: Position, term: Term, *, may_stand: bool) -> None:
         """All voters that can be known were heard: none of them is in a later term than `term`, and `floor` is the end

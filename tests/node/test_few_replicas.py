@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, cast
 from unittest import mock
 
@@ -1059,6 +1060,9 @@ class WorldOfSingles(SplitWorld):
 def fleet_of_singles() -> Fleet:
     """Three nodes; the second holds the second shard, which has the key `a`."""
     fleet = Fleet(3, world=WorldOfSingles, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet[2].born_ns = 1
+    fleet.kill(2)
+    fleet.start(2)
     fleet[1].node.config.raft.campaign()
     run(fleet, 1000)
     assert fleet[1].node.config.table.shards[GroupId(2)].replicas == (2,)
@@ -1129,3 +1133,79 @@ def test_a_node_that_is_put_back_to_when_it_alone_had_a_shard_lets_go_of_it_if_i
     run(fleet, 3000)
     assert holders(fleet, 1) == [3]
     assert say(fleet, fleet[2].connect(), "GET a") == [b"2"]
+
+
+def forget_a_move(fleet: Fleet, put_back: Callable[[], None], *, is_copy: bool) -> None:
+    """The second shard goes from node 2 to node 3, which writes to it; then node 2 is stopped and put back."""
+    assert move(fleet, 2, 3) == b"OK"
+    assert say(fleet, fleet[3].connect(), "SET a 2") == [b"OK"]
+    run(fleet, 2000)
+    fleet.kill(2)
+    put_back()
+    fleet[2].born_ns += is_copy
+
+
+@pytest.mark.parametrize("is_copy", [False, True], ids=["whole disk", "copy of the directory"])
+def test_a_node_that_is_put_back_to_when_it_alone_had_a_shard_does_not_lead_it(is_copy: bool) -> None:
+    fleet = fleet_of_singles()
+    forget_a_move(fleet, fleet[2].copy(), is_copy=is_copy)
+    fleet.start(2)
+    client = fleet[2].connect()
+    client.ask("INCR a")
+    assert answers(fleet, client) == [3]
+    run(fleet, 3000)
+    assert holders(fleet, 1) == [3]
+    assert say(fleet, fleet[1].connect(), "GET a") == [b"3"]
+    assert [world.node.memory.status() for world in fleet.worlds.values()] == ["", "", ""]
+
+
+@pytest.mark.parametrize("is_copy", [False, True], ids=["whole disk", "copy of the directory"])
+def test_a_node_that_is_put_back_to_when_it_alone_had_a_shard_waits_for_who_may_have_it_now(is_copy: bool) -> None:
+    fleet = fleet_of_singles()
+    forget_a_move(fleet, fleet[2].copy(), is_copy=is_copy)
+    fleet.kill(3)
+    fleet.start(2)
+    run(fleet, 10_000)
+    assert fleet[2].node.sides[1].shard.raft.leader is None
+    fleet.start(3)
+    run(fleet, 5000)
+    assert holders(fleet, 1) == [3]
+    assert say(fleet, fleet[2].connect(), "GET a") == [b"2"]
+
+
+def test_a_node_that_is_put_back_to_before_a_shard_began_there_does_not_lead_it_empty() -> None:
+    fleet = fleet_of_singles()
+    put_back = fleet[2].copy()
+    assert say(fleet, fleet[2].connect(), "REDRAFT SPLIT 2 AT 0") != []
+    run(fleet, 8000)
+    group = max(fleet[1].node.config.table.shards)
+    assert fleet[1].node.config.table.shards[group].replicas == (2,)
+    assert move(fleet, group, 3) == b"OK"
+    run(fleet, 2000)
+    fleet.kill(2)
+    put_back()
+    fleet.start(2)
+    for _ in range(5000 // RAFT_TICK_MS):
+        run(fleet, RAFT_TICK_MS)
+        assert all(side.shard.raft.leader is None for side in fleet[2].node.sides[group - FIRST_SHARD_GROUP :])
+    assert fleet[2].node.sides[-1].shard.raft.conf.is_unknown
+
+
+def test_the_only_node_of_a_shard_goes_on_with_a_copy_of_its_directory_when_it_has_heard_all() -> None:
+    fleet = fleet_of_singles()
+    fleet.kill(2)
+    fleet[2].born_ns += 1
+    fleet.start(2)
+    run(fleet, 3000)
+    assert say(fleet, fleet[1].connect(), "INCR a") == [2]
+    assert fleet[2].node.memory.status() == ""
+
+
+@pytest.mark.parametrize(("down", "most_ms"), [((), 100), ((1, 3), 2500)], ids=["all are up", "all others are down"])
+def test_the_only_node_of_a_shard_leads_it_soon_after_a_start(down: tuple[int, ...], most_ms: int) -> None:
+    fleet = fleet_of_singles()
+    for node in (2, *down):
+        fleet.kill(node)
+    fleet.start(2)
+    run(fleet, most_ms)
+    assert say(fleet, fleet[2].connect(), "INCR a") == [2]

@@ -339,7 +339,8 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
 
     # Processes.
 
-    def _restart_later(self, machine: Machine, longest_ns: int) -> None:
+    def restart_later(self, machine: Machine, longest_ns: int) -> None:
+        """Start a machine within so long, perhaps with a newer version or other settings."""
         upgrade = self._random.random() < 0.3
         reconfigure = self._random.random() < 0.3
 
@@ -361,7 +362,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
             return False
         self._tell(f"kill m{machine.number}")
         machine.kill()
-        self._restart_later(machine, 8 * SECOND)
+        self.restart_later(machine, 8 * SECOND)
         return True
 
     def _do_power(self) -> bool:
@@ -370,7 +371,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
             return False
         self._tell(f"power off m{machine.number}")
         self._kill(machine, power=True)
-        self._restart_later(machine, 8 * SECOND)
+        self.restart_later(machine, 8 * SECOND)
         return True
 
     def _do_blackout(self) -> bool:
@@ -380,7 +381,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         self._tell(f"power off {[machine.number for machine in machines]}")
         for machine in machines:
             self._kill(machine, power=self._random.random() < 0.8)
-            self._restart_later(machine, 3 * SECOND)
+            self.restart_later(machine, 3 * SECOND)
         return True
 
     def _do_stop(self) -> bool:
@@ -389,7 +390,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
             return False
         self._tell(f"ask m{machine.number} to stop")
         machine.stop()
-        self._restart_later(machine, 8 * SECOND)
+        self.restart_later(machine, 8 * SECOND)
         return True
 
     def _do_pause(self) -> bool:
@@ -474,7 +475,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
             return False
         self._tell(f"bad disk at m{machine.number}")
         machine.disk.fails = True
-        self._restart_later(machine, 6 * SECOND)
+        self.restart_later(machine, 6 * SECOND)
         return True
 
     def _do_wipe(self) -> bool:

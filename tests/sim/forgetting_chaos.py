@@ -44,7 +44,7 @@ class ForgettingChaos:
     def _tell(self, text: str) -> bool:
         raise NotImplementedError
 
-    def _restart_later(self, machine: Machine, longest_ns: int) -> None:
+    def restart_later(self, machine: Machine, longest_ns: int) -> None:
         raise NotImplementedError
 
     def _cut_all(self, pairs: list[tuple[int, int]], longest_ns: int) -> None:
@@ -82,7 +82,7 @@ class ForgettingChaos:
 
         def leader_goes() -> None:
             leader.kill()
-            self._restart_later(leader, 8 * SECOND)
+            self.restart_later(leader, 8 * SECOND)
 
         self._prepare(machine, 4, leader_goes)
         return True
@@ -140,7 +140,7 @@ class ForgettingChaos:
             self._tell(f"put the disk of m{machine.number} back")
             self.injected["is_put_back"] = self.injected.get("is_put_back", 0) + 1
             machine.put_back(copy)
-            self._restart_later(machine, self._random.choice((SECOND // 10, 3 * SECOND)))
+            self.restart_later(machine, self._random.choice((SECOND // 10, 3 * SECOND)))
             return True
 
         return put_back

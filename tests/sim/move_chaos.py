@@ -47,7 +47,7 @@ class MoveChaos:
     def _cut_all(self, pairs: list[tuple[int, int]], longest_ns: int) -> None:
         raise NotImplementedError
 
-    def _restart_later(self, machine: Machine, longest_ns: int) -> None:
+    def restart_later(self, machine: Machine, longest_ns: int) -> None:
         raise NotImplementedError
 
     def _for(self, longest_ns: int, undo: Callable[[], None], least_ns: int = MS) -> None:
@@ -113,7 +113,7 @@ class MoveChaos:
         machine = self._leader_to_disturb(group)
         if machine is not None:
             machine.kill()
-            self._restart_later(machine, LONGEST_NS)
+            self.restart_later(machine, LONGEST_NS)
 
     def _at_move_pause_source(self, number: int, move: SlotMove) -> None:
         """Who carries it out sleeps, and goes on when others have."""

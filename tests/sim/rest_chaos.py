@@ -48,7 +48,7 @@ class RestChaos:
     def _prepare(self, machine: Machine, tries: int, then: Callable[[], None]) -> None:
         raise NotImplementedError
 
-    def _restart_later(self, machine: Machine, longest_ns: int) -> None:
+    def restart_later(self, machine: Machine, longest_ns: int) -> None:
         raise NotImplementedError
 
     def _cut_all(self, pairs: list[tuple[int, int]], longest_ns: int) -> None:
@@ -138,7 +138,7 @@ class RestChaos:
             leader = cluster.leader(cluster.groups[-1])
             if leader is not None and leader is not forgets and leader.up:
                 leader.kill()
-                self._restart_later(leader, 8 * SECOND)
+                self.restart_later(leader, 8 * SECOND)
 
         def look(left: int) -> None:
             leader = cluster.leader(cluster.groups[-1])

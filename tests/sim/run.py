@@ -19,6 +19,7 @@ from sim.cluster import Cluster
 from sim.crowds import Crowds
 from sim.events import MS, SECOND
 from sim.expiry import Expiry
+from sim.former_holders import FormerHolders
 from sim.full_disks import FullDisks
 from sim.hoards import Hoards
 from sim.huge_values import HugeValues
@@ -188,6 +189,7 @@ class Run:
             LaggingReplicas(self.clients, self.chaos),
             Crowds(self.clients, self.chaos, has_them=not (self.chaos.evicts or beyond_disks)),
             NarrowChanges(self.clients, self.chaos, has_them=not beyond_disks),
+            FormerHolders(self.clients, self.chaos, has_them=not beyond_disks),
         ]
 
     def go(self, virtual_ns: int) -> None:

@@ -1,0 +1,83 @@
+"""A node hands its shards to others, and then its directory is put back to when it held them.
+
+By that copy it is a voter of groups that have gone on without it, perhaps their only one. Those who hold the shards now
+remember none of its promises, since it has let go. `forgetting_chaos` puts no disk back then.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Set
+from typing import TYPE_CHECKING
+
+from redraft.ids import GroupId
+from sim.asking import Asking
+from sim.events import MS, SECOND
+from sim.occasions import Occasions
+
+if TYPE_CHECKING:
+    from redraft.raft.messages import ConfState
+    from sim.chaos import Chaos
+    from sim.clients import Clients
+    from sim.disk import Disk
+    from sim.machine import Machine
+
+SHARE = 0.3
+FIRST_SEED = 463_716
+"""Earlier seeds have found faults, and tests repeat their runs as they were."""
+LOOK_NS = 500 * MS
+WATCH_NS = 15 * SECOND
+"""How long a machine is given to let go of its shards."""
+
+
+class FormerHolders(Occasions):
+    """Those of one run, one at a time."""
+
+    def __init__(self, clients: Clients, chaos: Chaos, *, has_them: bool) -> None:
+        share = SHARE if has_them and clients.cluster.seed >= FIRST_SEED else 0.0
+        super().__init__(clients, chaos, "former_holder", share, 5 * SECOND)
+        self._watched_until_ns = 0
+
+    def happen(self, machine: Machine) -> bool:
+        cluster, events = self._cluster, self._cluster.events
+        others = [node for node in cluster.members() if node != machine.id]
+        if self._chaos.only_loads or events.now_ns < self._watched_until_ns or not 0 < cluster.copies <= len(others):
+            return False
+        if machine.node.config.raft.is_alone or not _held(machine):
+            return False
+        disk, copy, held = machine.disk, machine.disk.copy(), _held(machine).keys()
+        heirs = sorted(self._random.sample(others, cluster.copies))
+        until_ns = self._watched_until_ns = events.now_ns + WATCH_NS
+
+        def look(_: object) -> None:
+            if self._chaos.stopped or machine.disk is not disk or events.now_ns >= until_ns:
+                return
+            if self._is_due(machine, held):
+                self._put_back(machine, copy)
+                return
+            for group in _held(machine) if machine.running else ():  # it may have been given another meanwhile
+                Asking(cluster, machine, ("REDRAFT", "REPLICAS", int(group), *heirs))
+            events.after(LOOK_NS, look)
+
+        look(None)
+        return True
+
+    def _is_due(self, machine: Machine, held: Set[GroupId]) -> bool:
+        """Whether a machine has let go of a shard that it `held`, the shards that it has can do without it, and it
+        would be the only one that has forgotten something."""
+        if not machine.running or self._chaos.copied is not None or held <= _held(machine).keys():
+            return False
+        if any(len(conf.voters) < 3 or conf.outgoing for conf in _held(machine).values()):
+            return False
+        return not any(each.forgets() or each.lost for each in self._cluster.machines.values())
+
+    def _put_back(self, machine: Machine, copy: Callable[[Disk], None]) -> None:
+        self._cluster.tell(machine, "CHAOS its directory is put back to when it held shards")
+        machine.put_back(copy)
+        machine.disk.born_ns += 1
+        self._chaos.injected["is_former_holder"] = self._chaos.injected.get("is_former_holder", 0) + 1
+        self._chaos.restart_later(machine, SECOND)
+
+
+def _held(machine: Machine) -> dict[GroupId, ConfState]:
+    """The shards of which a machine is a member."""
+    return {group: raft.conf for group, raft in machine.rafts()[1:] if not raft.conf.is_unknown}
