@@ -42,7 +42,8 @@ class Hearing:
         """`is_new`: the member is forgetful only because its log is new. `gone` are the nodes that were removed from
         the cluster, and `nodes` all that are known to be in it."""
         self._raft, self._answers = raft, answers
-        self._halves = [half for half in (raft.conf.voters, raft.conf.outgoing) if half]
+        halves = (self._newest_voters(),) if raft.conf.is_unknown else (raft.conf.voters, raft.conf.outgoing)
+        self._halves = [half for half in halves if half]
         self._forgetful = {raft.id, *(peer for peer, told in answers.items() if told.forgetful)}
         new = {peer for peer, told in answers.items() if told.is_new} | ({raft.id} if is_new else set())
         self.most_forgot = _are_most(self._forgetful - new, self._halves)
@@ -54,8 +55,8 @@ class Hearing:
         has_most = 2 * (len(self._asked & answers.keys()) + 1) > len(self._asked) + 1
         self.may_give_up = self._may_be_lost or (has_most and is_new)
         """Whether this member may go on without the awaited nodes, once it has waited for them."""
-        if raft.is_alone or not gone.isdisjoint(self._newest_voters()):
-            # A node that is gone cannot name those who came after it, nor can this one: so any node may have.
+        if raft.is_alone or raft.conf.is_unknown or not gone.isdisjoint(self._newest_voters()):
+            # Where no voter is left that could name those who came later, any node may have come.
             self._asked |= nodes - gone - {raft.id}
         self.awaited = sorted(self._asked - answers.keys())
         """The nodes that must be heard, and have not answered."""
@@ -69,7 +70,7 @@ class Hearing:
             named |= more
         return named
 
-    def _newest_voters(self) -> Iterable[NodeId]:
+    def _newest_voters(self) -> Collection[NodeId]:
         """The voters by the best log of a member that remembers; by this member's own if no such member was heard."""
         remembering = [told for told in self._answers.values() if told.voters and not told.forgetful]
         return max(remembering, key=lambda told: told.log_end).voters if remembering else voters_of(self._raft)

@@ -346,7 +346,7 @@ class Memory:
                 self._forget(group, raft, known, "its leader says")
             if group not in forgotten:
                 continue
-            if raft.conf.is_unknown:
+            if raft.conf.is_unknown and not self._is_needed(group, raft):
                 # It was taken out of the group, and has let go of what it had: that matters when it is let in again.
                 continue
             raft.look_whether_has_led()
@@ -354,6 +354,13 @@ class Memory:
                 self._recollect(group, raft)
             else:
                 self._become_whole(group)
+
+    def _is_needed(self, group: GroupId, raft: RaftNode) -> bool:
+        """Whether a group of which this node has nothing counts on its vote: the disk is from before it was given the
+        shard. A leader would send it the shard, but there may be none without that vote."""
+        answers = (self._answer(peer, group) for peer in self.others.standings)
+        is_named = any(told is not None and raft.id in told.voters and not told.has_left for told in answers)
+        return is_named and not raft.has_live_leader()
 
     def _become_whole(self, group: GroupId) -> None:
         lives = self._lives
@@ -376,7 +383,9 @@ class Memory:
         if hearing.awaited and not (hearing.may_give_up and self._has_waited(group, raft)):
             return
         floor, term, may_stand, is_remembered = hearing.conclude()
-        if not raft.has_recollected and hearing.most_forgot and floor != Position():
+        # With one replica, it may have become the only voter without any other node's log saying so.
+        may_be_lost = hearing.most_forgot or (group != CONFIG_GROUP and self._node.config.table.copies == 1)
+        if not raft.has_recollected and may_be_lost and floor != Position():
             self._say_what_is_lost(group, floor, is_remembered=is_remembered)
         if not raft.has_recollected and group in self._lives.put_back:
             raft.hold_back(1)  # another copy of this member may have led until now, with a lease
@@ -389,7 +398,7 @@ class Memory:
         # This node may have forgotten who has come and gone.
         gone = set(node.members.gone(MOST_GONE)).union(*(standings[peer].gone for peer in answers))
         of_config = [told.voters for peer in answers if (told := self._answer(peer, CONFIG_GROUP)) is not None]
-        nodes = set(node.config.table.nodes).union(*of_config)
+        nodes = voters_of(node.config.raft).union(node.config.table.nodes, *of_config)
         return Hearing(raft, answers, is_new=self._lives.forgotten[group] == NEW, gone=gone, nodes=nodes)
 
     def _has_waited(self, group: GroupId, raft: RaftNode) -> bool:

@@ -42,7 +42,8 @@ then, which it tells: else nobody might name a voter that came later. And if it 
 whose configuration it votes still, it votes for nobody whose log is worse than the one that it had (`raft.member`).
 A node that has left the cluster names nobody any more: where the best log that is remembered still has it for a voter,
 all nodes of the cluster are heard. And each new voter is known to a majority of the old ones before anything rests on
-it, since one that is added to an even number comes by a joint configuration (`raft.membership`).
+it, since one that is added to an even number comes by a joint configuration (`raft.membership`). A member that knows no
+other voter hears all nodes, too: by its old disk it was the only one, or it had nothing of the group yet.
 
 A member whose log is new to it counts as forgetful, in case it has lost an earlier one, but waits for a majority only.
 It may have led by its new log before it has stopped; so if it goes on without having heard all, that log counts, and it

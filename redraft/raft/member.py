@@ -776,7 +776,8 @@ class RaftNode:
         free = self._vote == message.sender or (self._vote == NO_NODE and not promised)
         free = free or (message.pre and message.term > self.term)
         granted = free and self._forgetting.counts_vote_of(message.sender) and self._is_good_log(message)
-        granted = granted and not self.conf.is_unknown
+        # Who has nothing of the group votes only by a floor.
+        granted = granted and (self.forgetful or not self.conf.is_unknown)
         if granted and not message.pre:
             self._vote = message.sender
             self._elapsed_ticks = 0
@@ -838,11 +839,12 @@ class RaftNode:
 
     def _answer_stale(self, message: AnyMessage) -> None:
         """Tell a leader or a pre-candidate of an earlier term about this one. Without that, a member that has a higher
-        term and a majority that holds on to its leader would wait for each other for ever."""
+        term and a majority that holds on to its leader would wait for each other for ever. Without pre-vote the
+        candidate is told: a member whose log does not name it would never ask for its vote, nor tell it otherwise."""
         if isinstance(message, Append | Heartbeat | InstallSnapshot):
             self._tell_term(message.sender)
-        elif isinstance(message, Vote) and message.pre:
-            self._answer(VoteReply(self._config.id, message.sender, self.term, granted=False, pre=True))
+        elif isinstance(message, Vote) and (message.pre or not self._config.pre_vote):
+            self._answer(VoteReply(self._config.id, message.sender, self.term, granted=False, pre=message.pre))
 
     def _tell_term(self, leader: NodeId) -> None:
         self._answer(AppendReply(self._config.id, leader, self.term, Index(0), 0, rejected=True))

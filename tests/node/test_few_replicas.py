@@ -1209,3 +1209,48 @@ def test_the_only_node_of_a_shard_leads_it_soon_after_a_start(down: tuple[int, .
     fleet.start(2)
     run(fleet, most_ms)
     assert say(fleet, fleet[2].connect(), "INCR a") == [2]
+
+
+def test_a_copy_from_before_the_first_election_does_not_lead_a_shard_that_has_gone_elsewhere() -> None:
+    """Its config table is empty, so only its config group says who else there is."""
+    fleet = Fleet(3, world=WorldOfSingles, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet[2].born_ns = 1
+    fleet.kill(2)
+    fleet.start(2)
+    put_back = fleet[2].copy()
+    fleet[1].node.config.raft.campaign()
+    run(fleet, 3000)
+    forget_a_move(fleet, put_back, is_copy=True)
+    fleet.cut(2)
+    fleet.start(2)
+    run(fleet, 5000)
+    assert fleet[2].node.sides[1].shard.raft.leader is None
+
+
+@pytest.mark.parametrize("is_copy", [False, True], ids=["whole disk", "copy of the directory"])
+def test_one_of_two_voters_that_is_put_back_to_before_it_had_the_shard_elects_the_other(
+    fleet: Fleet, is_copy: bool
+) -> None:
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    fleet[1].born_ns = 1
+    fleet.kill(1)
+    fleet.start(1)
+    run(fleet, 2000)
+    put_back = fleet[1].copy()
+    assert move(fleet, 2, 1, 3) == b"OK"
+    key = next(key for key in KEYS if place(fleet, key) == 1)
+    assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
+    run(fleet, 1000)
+    fleet.kill(1)
+    fleet.kill(3)
+    put_back()
+    fleet[1].born_ns += is_copy
+    fleet.start(1)
+    fleet.start(3)
+    run(fleet, 8000)
+    client = fleet[2].connect()
+    client.ask(f"APPEND {key} w")
+    assert answers(fleet, client) == [2]
+    run(fleet, 1000)
+    assert holders(fleet, 1) == [1, 3]

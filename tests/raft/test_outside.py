@@ -173,3 +173,20 @@ def test_a_member_that_stood_in_vain_before_it_heard_of_its_removal_learns_who_l
     (leader,) = [each.raft for each in cluster.members.values() if each.raft.leader is not None]
     third.hear_of_leader(leader.id, leader.term)
     assert third.leader_id == leader.id
+
+
+def test_without_pre_vote_a_candidate_is_told_the_term_by_one_who_does_not_know_it_for_a_voter() -> None:
+    """The third member has missed that the fourth took the second's place, and its terms are far ahead."""
+    cluster = Cluster(4, voters=3, pre_vote=False)
+    first, third, fourth = (cluster.members[NodeId(node)] for node in (1, 3, 4))
+    first.raft.campaign()
+    cluster.settle()
+    cluster.cut = lambda message: 3 in (message.sender, message.to)
+    change(cluster, ChangeKind.ADD_LEARNER, 4)
+    change(cluster, ChangeKind.ADD_VOTER, 4)
+    change(cluster, ChangeKind.REMOVE, 2)
+    cluster.tick(20 * ELECTION, of=(3,))
+    cluster.cut = lambda message: {message.sender, message.to} != {3, 4}
+    assert third.raft.conf.voters == (1, 2, 3)
+    cluster.tick(2 * ELECTION, of=(4,))
+    assert fourth.raft.leader is not None

@@ -61,6 +61,8 @@ class DirectoryChaos:
         others = [cluster.machine_of(node) for node in cluster.members() if node != machine.id]
         if len(others) < 2 or not all(map(self._is_whole, (machine, *others))):
             return False
+        if cluster.copies == 1:
+            return False  # it may be given a shard at any moment, and be the only one to have it
         for group in cluster.groups:
             facts = cluster.invariants.groups[group]
             if not facts.committed:

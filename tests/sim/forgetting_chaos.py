@@ -157,9 +157,6 @@ class ForgettingChaos:
         # Who lacks one of its starts may have promised anything in that life, for all that the others know.
         lacks_start = _lives(machine).number >= starts[-1].number
         for group, raft in machine.rafts():
-            is_one_of_two = any(len(half) == 2 and raft.id in half for half in (raft.conf.voters, raft.conf.outgoing))
-            if is_one_of_two and cluster.copies and not starts[-1].ends.get(int(group), Position()).index:
-                return False  # it might have nothing of the shard, so no vote, and the other voter is no majority
             if int(group) not in starts[-1].ends:
                 continue  # it would make the group anew, and not trust itself
             if not lacks_start and _end(machine.disk.kept[group]) == starts[-1].ends[int(group)]:
