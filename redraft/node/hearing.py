@@ -53,8 +53,9 @@ class Hearing:
         self._may_be_lost = self.most_forgot and _are_most(self._forgetful - new, filter(None, later))
         self._asked = self._named() - gone - {raft.id}
         has_most = 2 * (len(self._asked & answers.keys()) + 1) > len(self._asked) + 1
-        self.may_give_up = self._may_be_lost or (has_most and is_new)
-        """Whether this member may go on without the awaited nodes, once it has waited for them."""
+        self.may_give_up = (self._may_be_lost or (has_most and is_new)) and not raft.conf.is_unknown
+        """Whether this member may go on without the awaited nodes, once it has waited for them. One that has nothing of
+        the group cannot judge that: whoever names it may be far behind."""
         if raft.is_alone or raft.conf.is_unknown or not gone.isdisjoint(self._newest_voters()):
             # Where no voter is left that could name those who came later, any node may have come.
             self._asked |= nodes - gone - {raft.id}

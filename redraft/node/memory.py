@@ -358,8 +358,7 @@ class Memory:
     def _is_needed(self, group: GroupId, raft: RaftNode) -> bool:
         """Whether a group of which this node has nothing counts on its vote: the disk is from before it was given the
         shard. A leader would send it the shard, but there may be none without that vote."""
-        answers = (self._answer(peer, group) for peer in self.others.standings)
-        is_named = any(told is not None and raft.id in told.voters and not told.has_left for told in answers)
+        is_named = any(raft.id in told.voters and not told.has_left for told in self._answers(group).values())
         return is_named and not raft.has_live_leader()
 
     def _become_whole(self, group: GroupId) -> None:
@@ -383,6 +382,9 @@ class Memory:
         if hearing.awaited and not (hearing.may_give_up and self._has_waited(group, raft)):
             return
         floor, term, may_stand, is_remembered = hearing.conclude()
+        if raft.is_alone and not hearing.awaited:
+            # Nodes never catch up in a shard that they do not hold, so only the config group tells who remembers.
+            is_remembered = any(not told.forgetful for told in self._answers(CONFIG_GROUP).values())
         # With one replica, it may have become the only voter without any other node's log saying so.
         may_be_lost = hearing.most_forgot or (group != CONFIG_GROUP and self._node.config.table.copies == 1)
         if not raft.has_recollected and may_be_lost and floor != Position():
@@ -394,10 +396,10 @@ class Memory:
     def _hearing(self, group: GroupId, raft: RaftNode) -> Hearing:
         """What other nodes have told of a group since they heard of this life."""
         node, standings = self._node, self.others.standings
-        answers = {peer: told for peer in sorted(standings) if (told := self._answer(peer, group)) is not None}
+        answers = self._answers(group)
         # This node may have forgotten who has come and gone.
         gone = set(node.members.gone(MOST_GONE)).union(*(standings[peer].gone for peer in answers))
-        of_config = [told.voters for peer in answers if (told := self._answer(peer, CONFIG_GROUP)) is not None]
+        of_config = [told.voters for peer, told in self._answers(CONFIG_GROUP).items() if peer in answers]
         nodes = voters_of(node.config.raft).union(node.config.table.nodes, *of_config)
         return Hearing(raft, answers, is_new=self._lives.forgotten[group] == NEW, gone=gone, nodes=nodes)
 
@@ -409,9 +411,11 @@ class Memory:
             return elections > PATIENCE_ELECTIONS
         return 0 < settings.node_gone_after * 1000 <= elections * settings.election_timeout
 
-    def _answer(self, peer: NodeId, group: GroupId) -> GroupStanding | None:
-        """A node's last standing, if it has heard of this process."""
-        return self.others.group_standings[peer].get(group) if self.others.standings[peer].heard == self.token else None
+    def _answers(self, group: GroupId) -> dict[NodeId, GroupStanding]:
+        """The last standings in a group of the nodes that have heard of this life."""
+        standings, of_groups = self.others.standings, self.others.group_standings
+        peers = [peer for peer in sorted(standings) if standings[peer].heard == self.token]
+        return {peer: of_groups[peer][group] for peer in peers if group in of_groups[peer]}
 
     def _say_what_is_lost(self, group: GroupId, floor: Position, *, is_remembered: bool) -> None:
         """Log what may be lost. `is_remembered`: all voters were heard, and one of them has forgotten nothing. Then

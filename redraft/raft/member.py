@@ -819,6 +819,8 @@ class RaftNode:
         elif result is VoteResult.WON and self.role is Role.PRE_CANDIDATE:
             self._campaign(pre=False)
         elif result is VoteResult.WON:
+            if self.is_alone:
+                self._promise.tick(_NEVER)  # it may have held back, and a leader does not count that down
             self.role = Role.LEADER
             self.leader_id = self._config.id
             self.leader = Leader(self._config, self._log, self.term, self._confs, self.distrusted)

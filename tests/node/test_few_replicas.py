@@ -1254,3 +1254,36 @@ def test_one_of_two_voters_that_is_put_back_to_before_it_had_the_shard_elects_th
     assert answers(fleet, client) == [2]
     run(fleet, 1000)
     assert holders(fleet, 1) == [1, 3]
+
+
+def test_a_shard_that_was_held_back_at_a_start_is_handed_over_at_once_later() -> None:
+    fleet = fleet_of_singles()
+    fleet.kill(2)
+    fleet.start(2)
+    run(fleet, 3000)
+    fleet[1].connect().ask("REDRAFT REPLICAS 2 3")
+    leaderless_ms = 0
+    for _ in range(4000 // RAFT_TICK_MS):
+        run(fleet, RAFT_TICK_MS)
+        leaderless_ms += RAFT_TICK_MS * all(fleet[node].node.sides[1].shard.raft.leader is None for node in (2, 3))
+    assert holders(fleet, 1) == [3]
+    assert leaderless_ms < 200
+
+
+@pytest.mark.parametrize("at_once", [False, True], ids=["one by one", "all at once"])
+def test_copies_of_all_directories_are_said_to_lose_something_only_if_nobody_remembers(at_once: bool) -> None:
+    fleet = fleet_of_singles()
+    for node in (1, 3):
+        fleet[node].born_ns = 1
+        fleet.kill(node)
+        fleet.start(node)
+        run(fleet, 1500)
+    for nodes in [(1, 3, 2)] if at_once else [(1,), (3,), (2,)]:
+        for node in nodes:
+            fleet.kill(node)
+            fleet[node].born_ns += 1
+        for node in nodes:
+            fleet.start(node)
+        run(fleet, 4000)
+    assert say(fleet, fleet[1].connect(), "INCR a") == [2]
+    assert ("most voters of shard 2 may have forgotten" in fleet[2].node.memory.status()) is at_once
