@@ -224,7 +224,9 @@ def test_a_node_that_was_put_back_while_it_had_a_shard_alone_may_share_it_later(
     run(fleet, 3000)
     raft = fleet[3].node.sides[1].shard.raft
     assert raft.is_alone
-    assert fleet[3].node.memory.status() == ""
+    lost = fleet[3].node.memory.status()
+    assert lost.startswith("most voters of shard 2 may have forgotten")  # the entry of its last election is gone
+    assert not raft.forgetful
     client = fleet[3].connect()
     assert say(fleet, client, f"SET {key} 1") == [b"OK"]
     fleet[3].connect().ask("REDRAFT REPLICAS 2 3 4")
@@ -241,7 +243,7 @@ def test_a_node_that_was_put_back_while_it_had_a_shard_alone_may_share_it_later(
     run(fleet, 3000)
     fleet.heal()
     run(fleet, 10_000)
-    assert fleet[3].node.memory.status() == ""
+    assert fleet[3].node.memory.status() == lost
     client.ask(f"GET {key}")
     assert answers(fleet, client) == [b"1"]
     assert raft.conf.voters == (3, 4)
