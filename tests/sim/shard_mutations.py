@@ -30,6 +30,9 @@ OF_SHARDS = (
     Mutation("let-go-in-words", "a node says that it has let go of a shard, and has not", (
         ("node/placing.py", "if self._has_too_much(side, record):", "if False:"),
     ), shards=2, copies=3),
+    Mutation("only-voter-goes-on", "a node that is put back to when it alone held a shard leads it at once", (
+        ("node/memory.py", "return raft.is_alone and self._node.config.raft.is_alone", "return raft.is_alone"),
+    ), shards=2, copies=1, only="former_holder"),
     Mutation("pool-out-of-order", "a pool's calls for one shard are executed in another order than they came in", (
         ("node/pools.py", "sorted(range(len(places)), key=", "sorted(range(len(places))[::-1], key="),
     ), shards=3, only="crowd"),
