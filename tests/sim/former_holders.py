@@ -63,12 +63,15 @@ class FormerHolders(Occasions):
 
     def _is_due(self, machine: Machine, held: Set[GroupId]) -> bool:
         """Whether a machine has let go of a shard that it `held`, the shards that it has can do without it, and it
-        would be the only one that has forgotten something."""
+        would be the only one that has forgotten something or is gone. (It has to hear all the others.)"""
         if not machine.running or self._chaos.copied is not None or held <= _held(machine).keys():
             return False
         if any(len(conf.voters) < 3 or conf.outgoing for conf in _held(machine).values()):
             return False
-        return not any(each.forgets() or each.lost for each in self._cluster.machines.values())
+        cluster = self._cluster
+        if any(each is None or each.outcast for each in map(cluster.machine_of, cluster.members())):
+            return False
+        return not any(each.forgets() or each.lost for each in cluster.machines.values())
 
     def _put_back(self, machine: Machine, copy: Callable[[Disk], None]) -> None:
         self._cluster.tell(machine, "CHAOS its directory is put back to when it held shards")
