@@ -149,6 +149,12 @@ class Cluster:
             return [machine.disk.identity.node for machine in self.machines.values() if machine.disk.identity]
         return sorted(newest.nodes)
 
+    def has_lost_member(self) -> bool:
+        """Whether a node that never comes back is still a member, by the table or by some node's log."""
+        lost = [each.id for each in self.machines.values() if each.buried]
+        confs = [conf for each in self.up() for _, raft in each.rafts() for conf in (raft.conf, raft.applied_conf)]
+        return any(node in self.members() or any(conf.has(node) for conf in confs) for node in lost)
+
     def leader(self, group: GroupId | None = None) -> Machine | None:
         """The machine whose node leads a group, or the shard in focus, in the highest term."""
         found = self.focus if group is None else group

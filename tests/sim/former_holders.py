@@ -69,9 +69,7 @@ class FormerHolders(Occasions):
         if any(len(conf.voters) < 3 or conf.outgoing for conf in _held(machine).values()):
             return False
         cluster = self._cluster
-        if any(each is None or each.outcast for each in map(cluster.machine_of, cluster.members())):
-            return False
-        return not any(each.forgets() or each.lost for each in cluster.machines.values())
+        return not (cluster.has_lost_member() or any(each.forgets() or each.lost for each in cluster.machines.values()))
 
     def _put_back(self, machine: Machine, copy: Callable[[Disk], None]) -> None:
         self._cluster.tell(machine, "CHAOS its directory is put back to when it held shards")

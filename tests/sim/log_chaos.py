@@ -67,7 +67,7 @@ class LostEntriesChaos(Occasions):
         shards = [side.shard for side in machine.node.sides if self._may_lose(machine, side.shard)]
         if not shards or any(each.forgets() or each.lost for each in cluster.machines.values()):
             return False
-        if self._is_voter_lost():
+        if cluster.has_lost_member():
             return False  # a forgetful node waits for it, and its removal may need the vote of that node
         shard = random.choice(shards)
         applied = shard.applied.index
@@ -81,13 +81,6 @@ class LostEntriesChaos(Occasions):
             life = machine.life
             cluster.events.after(random.randint(0, 100 * MS), lambda _: self._crash(machine, life))
         return True
-
-    def _is_voter_lost(self) -> bool:
-        """Whether a node that never comes back is still a member, by the table or by some node's log."""
-        cluster = self._cluster
-        lost = [each.id for each in cluster.machines.values() if each.buried]
-        confs = [conf for each in cluster.up() for _, raft in each.rafts() for conf in (raft.conf, raft.applied_conf)]
-        return any(node in cluster.members() or any(conf.has(node) for conf in confs) for node in lost)
 
     @staticmethod
     def _may_lose(machine: Machine, shard: Shard) -> bool:
