@@ -18,7 +18,9 @@ joins (`node.membership`). Level 14 has checksums in the entries of each node's 
 Level 15 has moves that bring keys in bulk, and do not send them to nodes that have them (`node.abridging`). Level 16
 has a first shard and a config group that rest, too (`node.resting`). Level 17 adds a voter to an even number of them by
 a joint configuration (`raft.membership`), and has merges and splits that do not depend on the table of the node that
-was asked (`cluster.slot_moves`).
+was asked (`cluster.slot_moves`). Level 18 gives the databases of a shard that is split off the generations of its
+source, so that their images can share files (`node.flusher`), and has large log entries in files of their own
+(`storage.sideloaded`).
 """
 
 FIRST = 1
@@ -42,5 +44,7 @@ BULKS = 15
 ALL_RESTING = 16
 WITNESSES = 17
 FRESH_PLANS = 17
-NEWEST = 17
+CHECKPOINTS = 18
+SIDELOADING = 18
+NEWEST = 18
 """What this version knows."""

@@ -36,7 +36,7 @@ from redraft.clock import SystemClock
 from redraft.cluster.placement import first_members
 from redraft.errors import DAMAGE_ADVICE, OLD_COPY, DamagedDataError, OldCopyError, RedraftError, UserError
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId
-from redraft.levels import LOG_CHECKSUMS
+from redraft.levels import LOG_CHECKSUMS, SIDELOADING
 from redraft.node.calling import RemovedError
 from redraft.node.composition import Stored, add_groups, begin_to_serve, flush_at_stop, new_node
 from redraft.node.families.all import TABLE
@@ -67,7 +67,7 @@ from redraft.server.shard_storage import DiskShardStorage, new_shard, open_shard
 from redraft.server.snapshot_queue import SnapshotQueue
 from redraft.server.snapshots import Place, SnapshotReceiver, send_snapshot
 from redraft.settings import Settings
-from redraft.storage.directory import DataDirectory, NodeIdentity
+from redraft.storage.directory import FORMAT, FORMAT_WITH_CHECKSUMS, DataDirectory, NodeIdentity
 from redraft.storage.group_log import GroupLog
 from redraft.storage.log_store import LogStore, measure_fsync_us
 from redraft.storage.open_images import OpenImages
@@ -103,6 +103,7 @@ class App:
         self._migrations: Migrations
         self._promises: PromisesFile
         self._maybe_raise_format: Callable[[], None]
+        self._maybe_tidy_log: Callable[[], Callable[[], None] | None]
         self._storages: dict[GroupId, DiskShardStorage]
         self._opened = OpenImages(threading.RLock())
 
@@ -139,6 +140,7 @@ class App:
             try:
                 node = self._open_node(directory, members, address, store, storages, opened, persistence)
                 self._maybe_raise_format = partial(maybe_raise_format, node, directory, store)
+                self._maybe_tidy_log = store.maybe_tidy
                 reactor = Reactor(node, persistence, listeners, certificates)
                 garbage.take_over()
                 trio.run(self._serve, node, reactor, persistence, http)
@@ -328,6 +330,8 @@ class App:
             supervisor.tell("STOPPING=1" if reactor.stopping else "WATCHDOG=1")
             reactor.close_idle()
             self._maybe_raise_format()
+            if (tidy := self._maybe_tidy_log()) is not None:
+                await trio.to_thread.run_sync(tidy)
             if node.members.was_removed() and node.shutdown_requested is None:
                 log.warning("this node was removed from the cluster: it stops")
                 node.shutdown_requested = ShutdownRequest(flush=True, session=None)
@@ -369,8 +373,11 @@ def _end_scripts(node: Node, tell: Handler, number: int, frame: FrameType | None
 def maybe_raise_format(node: Node, directory: DataDirectory, store: LogStore) -> None:
     """Take up the newest format once the cluster has no way back to an older version. Raises StorageError."""
     if not directory.has_log_checksums and node.config.table.level >= LOG_CHECKSUMS:
-        directory.raise_format()
+        directory.raise_format(FORMAT_WITH_CHECKSUMS)
         store.begin_checksums()
+    if not directory.may_sideload and node.config.table.level >= SIDELOADING:
+        directory.raise_format(FORMAT)
+        store.may_sideload = True
 
 
 def _group_log(store: LogStore, group: GroupId, identity: NodeIdentity) -> GroupLog:

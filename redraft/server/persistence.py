@@ -6,6 +6,9 @@ a thread's return costs under the GIL, so it is awaited inline; on a slower disk
 choice follows a running mean of what fsyncs take, with hysteresis: over `SLOW_NS` inline moves to the thread, under
 `FAST_NS` back; a node that does not lead is more patient.
 
+The data of large entries have an fsync of their own (`storage.sideloaded`), which is always awaited inline. So they are
+sideloaded only where fsyncs are fast enough for a node that does not lead.
+
 `appendfsync everysec` and `no` acknowledge what only the operating system holds: a crash of the process loses
 nothing, a power cut loses up to a second, or whatever the system had not written. A term and a vote are fsynced before
 anything is said of them all the same, or a member could vote twice.
@@ -67,12 +70,15 @@ class Persistence:
     def write(self, persists: list[Persist], wake: Callable[[], None], *, patient: bool = False) -> bool:
         """Write what must be persisted. True: it is durable now. False: `finished` tells when, after `wake` was
         called from the persister thread. `patient`: the node does not lead. Raises StorageError."""
-        self._store.write([GroupUpdate(group, ready.hard_state, ready.entries) for group, _, ready in persists])
+        needs_fsync = any(persist.needs_fsync(self._settings.appendfsync) for persist in persists)
+        if needs_fsync:
+            limit_ns = (FAST_NS if self.threaded else SLOW_NS) * (PATIENT_FACTOR if patient else 1)
+            self.threaded = self.mean_ns > limit_ns
+        updates = [GroupUpdate(group, ready.hard_state, ready.entries) for group, _, ready in persists]
+        self._store.write(updates, may_wait=needs_fsync and self.mean_ns <= SLOW_NS * PATIENT_FACTOR)
         self._unsynced = True
-        if not any(persist.needs_fsync(self._settings.appendfsync) for persist in persists):
+        if not needs_fsync:
             return True
-        limit_ns = (FAST_NS if self.threaded else SLOW_NS) * (PATIENT_FACTOR if patient else 1)
-        self.threaded = self.mean_ns > limit_ns
         if not self.threaded:
             self.sync()
             return True

@@ -32,8 +32,9 @@ from redraft.errors import DamagedDataError, DirectoryInUseError, StorageError
 from redraft.ids import GroupId, NodeId
 from redraft.storage.locked import LockedDirectory
 
-FORMAT = 2
-"""Format 1 differs only in that the entries of its log have no checksums."""
+FORMAT = 3
+FORMAT_WITH_CHECKSUMS = 2
+"""Format 2 differs only in that its log has no sideloaded entries. In format 1, entries have no checksums either."""
 STATX_BTIME = 0x800
 """The flag of statx (linux/stat.h) that asks for a file's birth time, and says that the answer has it."""
 AT_FDCWD = -100
@@ -163,12 +164,17 @@ class DataDirectory(LockedDirectory):
     @property
     def has_log_checksums(self) -> bool:
         """Whether the directory's format lets entries of the log have checksums."""
-        return self.identity.format > 1
+        return self.identity.format >= FORMAT_WITH_CHECKSUMS
 
-    def raise_format(self) -> None:
-        """Declare the directory to be of this version's format, durably; older versions refuse it from then on. Raises
+    @property
+    def may_sideload(self) -> bool:
+        """Whether the directory's format lets entries of the log be sideloaded."""
+        return self.identity.format > FORMAT_WITH_CHECKSUMS
+
+    def raise_format(self, format: int) -> None:
+        """Declare the directory to be of a later format, durably; older versions refuse it from then on. Raises
         StorageError."""
-        self.become(msgspec.structs.replace(self.identity, format=FORMAT))
+        self.become(msgspec.structs.replace(self.identity, format=format))
 
     def image_path(self, group: GroupId) -> Path:
         """Where a shard's image is."""

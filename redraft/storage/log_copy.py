@@ -22,11 +22,26 @@ from redraft.raft.log import Gap
 from redraft.raft.messages import Entry
 from redraft.storage.directory import make_directory, sync_directory
 from redraft.storage.group_log import GroupLog
-from redraft.storage.log_records import EntryEncoder, decode_entry, encode_hard, encode_start, entry_key, state_key
+from redraft.storage.log_records import (
+    EntryEncoder,
+    PointerReader,
+    decode_entry,
+    encode_hard,
+    encode_start,
+    entry_key,
+    state_key,
+)
 from redraft.storage.rocks import close_database, translated
 from redraft.storage.synced import FILES, Promise, SyncedMark
 
 BATCH_BYTES = 1 << 20
+
+
+class Old(NamedTuple):
+    """The damaged store. Its sideloaded entries are ordinary ones in the copy."""
+
+    db: Rdict
+    read: PointerReader
 
 
 class Copy(NamedTuple):
@@ -39,7 +54,7 @@ class Copy(NamedTuple):
 
 
 def copy_log(
-    old: Rdict, groups: Iterable[GroupLog], path: Path, options: Options, encode_entry: EntryEncoder, reason: str
+    old: Old, groups: Iterable[GroupLog], path: Path, options: Options, encode_entry: EntryEncoder, reason: str
 ) -> Copy:
     """Make a store at `path` of the groups' logs, which are in `old`; `reason` says how that is damaged. Raises
     StorageError, and DamagedDataError where the copy is damaged too."""
@@ -60,7 +75,7 @@ def copy_log(
 
 
 def _records(
-    old: Rdict, log: GroupLog, encode_entry: EntryEncoder, gaps: dict[GroupId, Gap]
+    old: Old, log: GroupLog, encode_entry: EntryEncoder, gaps: dict[GroupId, Gap]
 ) -> Iterator[tuple[bytes, bytes]]:
     """The records of a group; it notes in `gaps` what it has to leave out."""
     group = log.group
@@ -78,13 +93,13 @@ def _records(
         yield key, encode_entry(key, entry)
 
 
-def _maybe_entry(old: Rdict, group: GroupId, index: Index) -> Entry | None:
+def _maybe_entry(old: Old, group: GroupId, index: Index) -> Entry | None:
     """An entry, or None where it is damaged or missing."""
     key = entry_key(group, index)
     try:
         with translated("reading the log"):
-            record = old.get(key)
-        return None if record is None else decode_entry(key, record)
+            record = old.db.get(key)
+        return None if record is None else decode_entry(key, record, old.read)
     except DamagedDataError:
         return None
 

@@ -7,6 +7,7 @@ others. What an entry's data means is not this floor's business.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -17,6 +18,7 @@ from redraft.ids import GroupId, Index
 from redraft.raft.messages import Entry, HardState, SnapshotMeta
 from redraft.storage.log_records import decode_entry, decode_hard, decode_start, entry_key, has_checksum, place_of
 from redraft.storage.mirror import Mirror
+from redraft.storage.sideloaded import read_sideloaded
 from redraft.storage.synced import read_promise
 
 LAST_NUMBER = (1 << 64) - 1
@@ -117,7 +119,7 @@ class LogReader(Mirror):
     def entries(self, state: GroupState, first: Index, last: Index) -> Iterator[Entry | Hole]:
         """A group's entries from `first` to `last`, as far as they should be there, in order."""
         expected = Index(max(first, state.start.index + 1))
-        last = min(last, state.last)
+        last, read = min(last, state.last), partial(read_sideloaded, self.path)
         reason, needs_checksum = _MISSING, self._has_checksum(state.group, expected - 1)
         for found in self._walk(state.group, expected):
             if isinstance(found, str):
@@ -129,9 +131,9 @@ class LogReader(Mirror):
             if index > last:
                 return
             try:
-                yield decode_entry(entry_key(state.group, index), record, needs_checksum=needs_checksum)
+                yield decode_entry(entry_key(state.group, index), record, read, needs_checksum=needs_checksum)
                 needs_checksum = has_checksum(record)
-            except DamagedDataError as error:
+            except StorageError as error:
                 yield Hole(index, index, str(error))
             expected, reason = Index(index + 1), _MISSING
         if expected <= last:

@@ -12,6 +12,8 @@ An entry has a CRC-32 of its key, term, kind and data. RocksDB checks each block
 a disk has written a block to the wrong place it joins the fragments of different entries and notices nothing. The bit
 `HAS_CHECKSUM` of the kind says that the checksum is there: directories of format 1 have entries without it. A
 misplaced block may take that bit away too, so an entry without a checksum is damaged if the one before it has one.
+
+Where the kind has the bit `IS_SIDELOADED`, a pointer stands in the place of the data (`sideloaded`): from format 3 on.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ import struct
 from collections.abc import Callable
 from zlib import crc32
 
+import anycrc
 import msgspec
 
 from redraft.errors import DamagedDataError
@@ -29,9 +32,15 @@ from redraft.raft.messages import Entry, EntryKind, HardState, SnapshotMeta
 ENTRY_HEAD = struct.Struct(">QB")
 """Term and kind, before an entry's data."""
 HAS_CHECKSUM = 0x80
+IS_SIDELOADED = 0x40
 CHECKSUM_BYTES = 4
+LONG_BYTES = 2048
+"""From this length on, anycrc is faster than zlib, which gives the same checksum: ten times for a large entry."""
+_long_crc = anycrc.Model("CRC32").calc
 
 EntryEncoder = Callable[[bytes, Entry], bytes]
+PointerReader = Callable[[bytes], bytes]
+"""Returns the data that a pointer names. Raises DamagedDataError, StorageError."""
 
 encode_hard = msgspec.msgpack.Encoder().encode
 decode_hard = msgspec.msgpack.Decoder(HardState).decode
@@ -54,10 +63,27 @@ def place_of(key: bytes) -> tuple[GroupId, Index]:
     return GroupId(int.from_bytes(key[1:9], "big")), Index(int.from_bytes(key[9:], "big"))
 
 
+def crc_of(data: bytes, before: int = 0) -> int:
+    """The CRC-32 of some bytes, which follow others whose CRC-32 is `before`."""
+    return (crc32 if len(data) < LONG_BYTES else _long_crc)(data, before)
+
+
 def encode_entry(key: bytes, entry: Entry) -> bytes:
     """The record of an entry that is kept under `key`."""
     head = ENTRY_HEAD.pack(entry.term, entry.kind | HAS_CHECKSUM)
-    return b"".join((head, entry.data, crc32(entry.data, crc32(key + head)).to_bytes(CHECKSUM_BYTES)))
+    return b"".join((head, entry.data, crc_of(entry.data, crc32(key + head)).to_bytes(CHECKSUM_BYTES)))
+
+
+def encode_sideloaded(key: bytes, entry: Entry, pointer: bytes) -> bytes:
+    """The record of an entry whose data are where `pointer` says."""
+    record = ENTRY_HEAD.pack(entry.term, entry.kind | HAS_CHECKSUM | IS_SIDELOADED) + pointer
+    return record + crc32(key + record).to_bytes(CHECKSUM_BYTES)
+
+
+def maybe_pointer(record: bytes) -> bytes | None:
+    """The pointer in the record of a sideloaded entry; None for any other record."""
+    is_sideloaded = has_checksum(record) and record[ENTRY_HEAD.size - 1] & IS_SIDELOADED
+    return record[ENTRY_HEAD.size : -CHECKSUM_BYTES] if is_sideloaded else None
 
 
 def encode_old_entry(key: bytes, entry: Entry) -> bytes:
@@ -80,14 +106,17 @@ def check_entry(key: bytes, record: bytes, *, needs_checksum: bool = False) -> N
         raise _damaged(key, "its checksum is missing")
 
 
-def decode_entry(key: bytes, record: bytes, *, needs_checksum: bool = False) -> Entry:
-    """The entry that is kept under `key`. Raises DamagedDataError."""
+def decode_entry(key: bytes, record: bytes, read: PointerReader, *, needs_checksum: bool = False) -> Entry:
+    """The entry that is kept under `key`. Raises DamagedDataError, StorageError."""
     check_entry(key, record, needs_checksum=needs_checksum)
     try:
         term, kind = ENTRY_HEAD.unpack_from(record)
         data = record[ENTRY_HEAD.size : -CHECKSUM_BYTES if kind & HAS_CHECKSUM else None]
-        return Entry(place_of(key)[1], Term(term), EntryKind(kind & ~HAS_CHECKSUM), data)
-    except (struct.error, ValueError) as error:
+        kind &= ~HAS_CHECKSUM
+        if kind & IS_SIDELOADED and has_checksum(record):
+            kind, data = kind & ~IS_SIDELOADED, read(data)
+        return Entry(place_of(key)[1], Term(term), EntryKind(kind), data)
+    except (struct.error, ValueError, DamagedDataError) as error:
         raise _damaged(key, str(error)) from error
 
 

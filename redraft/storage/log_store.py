@@ -1,6 +1,7 @@
 """The Raft logs of all groups of a node, in one RocksDB: one write batch and one fsync a tick for all of them.
 
-The records are those of `log_records`.
+The records are those of `log_records`. The data of large entries stand in files of their own (`sideloaded`), which
+takes one more fsync in a tick that has any.
 
 Durability. `write` puts the batch into RocksDB's write-ahead log without an fsync; `sync` is the fsync. Log files are
 recycled, which saves a third of each fsync (155 against 234 µs at the median in one run of 300, the file's length not
@@ -40,6 +41,7 @@ import statistics
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple, NoReturn
 
@@ -53,7 +55,7 @@ from redraft.raft.log import Repair
 from redraft.raft.messages import ConfState, Entry, HardState, SnapshotMeta
 from redraft.storage.directory import DataDirectory, exchange, make_directory, sync_directory, sync_file
 from redraft.storage.group_log import GroupLog
-from redraft.storage.log_copy import copy_log
+from redraft.storage.log_copy import Old, copy_log
 from redraft.storage.log_records import (
     EntryEncoder,
     check_entry,
@@ -63,23 +65,31 @@ from redraft.storage.log_records import (
     encode_entry,
     encode_hard,
     encode_old_entry,
+    encode_sideloaded,
     encode_start,
     entry_key,
     has_checksum,
+    maybe_pointer,
     place_of,
     state_key,
 )
 from redraft.storage.mirror import Mirror
 from redraft.storage.rocks import base_options, close_database, memtable_bytes, translate, translated
+from redraft.storage.sideloaded import SIDELOADED_BYTES, SideloadedFiles, read_sideloaded
 from redraft.storage.sizes import bytes_of_files
 from redraft.storage.synced import FILES, Promise, SyncedMark, read_promise
 
 log = logging.getLogger("redraft.storage")
 
+LAST_INDEX = 1 << 64
 RECYCLED_LOG_FILES = 4
 WRITE_BUFFER_BYTES = 8 << 20
+FILE_BYTES = 4 << 20
+"""The size of a sorted file. New entries lie between old ones and the hard states, so each compaction rewrites the
+neighbouring files. With RocksDB's 64 MB that takes two or three times the CPU."""
 
 Lock = AbstractContextManager[object]
+Pointers = dict[tuple[GroupId, Index], bytes]
 
 
 class GroupUpdate(NamedTuple):
@@ -96,10 +106,13 @@ class LogStore:
     _db: Rdict
     """The database: that of the mirror until the store is written to. It is missing while nothing was ever written."""
 
-    def __init__(self, path: Path, *, writes_checksums: bool = True) -> None:
+    def __init__(self, path: Path, *, writes_checksums: bool = True, may_sideload: bool = True) -> None:
         """Look at the store at `path`, or at the place for one. Raises StorageError, DamagedDataError."""
         self._path = path
         self._encode_entry: EntryEncoder = encode_entry if writes_checksums else encode_old_entry
+        self.may_sideload = may_sideload
+        """Whether the directory's format lets entries be sideloaded."""
+        self._read_pointer = partial(read_sideloaded, path)
         self._failed: str | None = None
         self._groups: dict[GroupId, GroupLog] = {}
         self._promise = Promise(0, (False,) * len(FILES))
@@ -119,7 +132,8 @@ class LogStore:
         doing = f"opening the log {path}"
         with translated(doing):
             had_log = (path / "CURRENT").exists()
-            if not had_log and (any(path.glob("*.sst")) or any(path.glob("*.log"))):
+            self._sideloaded = SideloadedFiles(path)
+            if not had_log and (any(path.glob("*.sst")) or any(path.glob("*.log")) or self._sideloaded.last_number):
                 raise DamagedDataError(f"{doing}: it has data files but no CURRENT file")
             if had_log:
                 self._promise = self._read_promise(doing)
@@ -136,7 +150,9 @@ class LogStore:
     @classmethod
     def of(cls, directory: DataDirectory) -> LogStore:
         """Look at a directory's store, which writes in that directory's format. Raises as the constructor does."""
-        return cls(directory.log_path, writes_checksums=directory.has_log_checksums)
+        return cls(
+            directory.log_path, writes_checksums=directory.has_log_checksums, may_sideload=directory.may_sideload
+        )
 
     def begin_checksums(self) -> None:
         """Write entries with checksums from now on; older versions cannot read them."""
@@ -236,6 +252,9 @@ class LogStore:
             if index != expected:
                 raise DamagedDataError(f"{doing}: group {group} lacks the entries {expected} to {index - 1}")
             check_entry(key, record, needs_checksum=group in with_checksums)
+            if (pointer := maybe_pointer(record)) is not None:
+                decode_entry(key, record, self._read_pointer)
+                self._sideloaded.note(group, index, pointer)
             if group not in with_checksums and has_checksum(record):
                 with_checksums.add(group)
             last[group] = index
@@ -273,7 +292,7 @@ class LogStore:
                 index = Index(int.from_bytes(key[9:], "big"))
                 if key[:9] != entry_key(group, 0)[:9] or index >= high:
                     break
-                entry = decode_entry(key, value)
+                entry = decode_entry(key, value, self._read_pointer)
                 size += len(entry.data)
                 if found and size > max_bytes:
                     return found
@@ -289,10 +308,10 @@ class LogStore:
 
     # Writing.
 
-    def write(self, updates: Sequence[GroupUpdate]) -> None:
-        """Write all groups' updates as one batch; durable after the next `sync`. Raises StorageError, also for entries
-        that would leave a gap."""
-        self._write(lambda: self._batch_of(updates), "writing the log")
+    def write(self, updates: Sequence[GroupUpdate], *, may_wait: bool = False) -> None:
+        """Write all groups' updates as one batch; durable after the next `sync`. `may_wait`: the caller can afford an
+        fsync, so large entries are sideloaded. Raises StorageError, also for entries that would leave a gap."""
+        self._write(lambda: self._batch_of(updates, self._sideload(updates) if may_wait else {}), "writing the log")
         for group, hard_state, entries in updates:
             own = self.group(group)
             if hard_state is not None:
@@ -300,7 +319,20 @@ class LogStore:
             if entries:
                 own.on_added(entries)
 
-    def _batch_of(self, updates: Sequence[GroupUpdate]) -> WriteBatch:
+    def _sideload(self, updates: Sequence[GroupUpdate]) -> Pointers:
+        """Make the data of large entries durable. Raises StorageError; then nothing is accepted any more."""
+        large = [
+            (group, each) for group, _, entries in updates for each in entries if len(each.data) > SIDELOADED_BYTES
+        ]
+        if not large or not self.may_sideload or self.is_aside:
+            return {}
+        self.open_for_writing()
+        try:
+            return self._sideloaded.add(large)
+        except OSError as error:
+            self._fail("writing the log", error)
+
+    def _batch_of(self, updates: Sequence[GroupUpdate], pointers: Pointers) -> WriteBatch:
         batch = WriteBatch(raw_mode=True)
         for group, hard_state, entries in updates:
             own = self.group(group)
@@ -318,7 +350,10 @@ class LogStore:
                 prefix = b"E" + group.to_bytes(8, "big")
                 for entry in entries:
                     key = prefix + entry.index.to_bytes(8, "big")
-                    batch.put(key, self._encode_entry(key, entry))
+                    if pointers and (pointer := pointers.get((group, entry.index))):
+                        batch.put(key, encode_sideloaded(key, entry, pointer))
+                    else:
+                        batch.put(key, self._encode_entry(key, entry))
         return batch
 
     def restore(self, group: GroupId, start: SnapshotMeta) -> None:
@@ -336,6 +371,7 @@ class LogStore:
         self._write(make_batch, "beginning the log anew")
         own.hard_state = hard_state
         own.on_restored(start)
+        self._sideloaded.let_go(group, LAST_INDEX)
         self._maybe_replace_damaged()
 
     def drop_entries(self, group: GroupId, first: Index) -> None:
@@ -368,7 +404,20 @@ class LogStore:
             return
         self._write(lambda: _cut(group, start, own.start.index, index), "compacting the log")
         own.let_go(start)
+        self._sideloaded.let_go(group, index)
         self._maybe_replace_damaged()
+
+    def maybe_tidy(self) -> Callable[[], None] | None:
+        """If there are files of sideloaded entries that were let go, what removes them. That may run in any thread, and
+        raises StorageError."""
+        paths = self._sideloaded.take_unneeded()
+        return partial(self._remove, paths) if paths else None
+
+    def _remove(self, paths: list[Path]) -> None:
+        self.sync()  # else a start might find the entries without their data
+        for path in paths:
+            with translated(f"deleting {path}"):
+                path.unlink(missing_ok=True)
 
     def _write(self, make_batch: Callable[[], WriteBatch], doing: str, *, may_renew: bool = True) -> None:
         """Write a batch. RocksDB takes one only once, also when it refuses it: so a second try makes it again."""
@@ -434,13 +483,15 @@ class LogStore:
         with self._syncing, self._writing_out:
             self._failed = reason
             try:
-                copy = copy_log(self._db, self._groups.values(), aside, _options(), self._encode_entry, reason)
+                old = Old(self._db, self._read_pointer)
+                copy = copy_log(old, self._groups.values(), aside, _options(), self._encode_entry, reason)
             except StorageError:
                 shutil.rmtree(aside, ignore_errors=True)
                 raise
             self._close_files(f"closing the damaged log {self._path}")
             self._synced = None
             self._sync_damaged()
+            self._sideloaded.forget_all()
             self._open_copy(aside, copy.sequence)
             self._aside, self._failed = aside, None
         starts = self._repair.on_damaged(reason, copy.gaps)
@@ -546,6 +597,7 @@ class LogStore:
     def _close_files(self, doing: str) -> None:
         assert self._synced is not None
         close_database(self._db, doing)
+        self._sideloaded.close()
         self._synced.close()
 
 
@@ -555,6 +607,8 @@ def _options() -> Options:
     options.set_max_write_buffer_number(3)
     options.set_recycle_log_file_num(RECYCLED_LOG_FILES)
     options.set_level_zero_file_num_compaction_trigger(8)
+    options.set_target_file_size_base(FILE_BYTES)
+    options.set_max_bytes_for_level_base(4 * FILE_BYTES)
     return options
 
 

@@ -1,4 +1,4 @@
-"""A data directory of the format before this one, whose entries have no checksums."""
+"""Data directories of earlier formats: their entries have no checksums, or none is sideloaded."""
 
 from __future__ import annotations
 
@@ -9,13 +9,14 @@ from types import SimpleNamespace
 from typing import Any
 
 from redraft.ids import FIRST_SHARD_GROUP, Index, Term
-from redraft.levels import LOG_CHECKSUMS
+from redraft.levels import LOG_CHECKSUMS, SIDELOADING
 from redraft.raft.messages import Entry
 from redraft.server.app import maybe_raise_format
 from redraft.storage.directory import FORMAT, DataDirectory, NodeIdentity, read_identity
 from redraft.storage.log_reader import LogReader
 from redraft.storage.log_records import ENTRY_HEAD, HAS_CHECKSUM, entry_key
 from redraft.storage.log_store import GroupUpdate, LogStore
+from redraft.storage.sideloaded import SIDELOADED_BYTES, numbers_in
 from support.processes import Connection, Server
 from support.real_cluster import eventually
 
@@ -54,3 +55,24 @@ def test_a_directory_stays_as_older_versions_read_it_while_the_feature_level_is_
         maybe_raise_format(node, directory, store)
         store.write([GroupUpdate(FIRST_SHARD_GROUP, None, [Entry(Index(1), Term(1))])])
     assert (format_of(tmp_path), checksums_of(tmp_path)) == (1, [False])
+
+
+def test_large_entries_are_sideloaded_only_when_no_older_version_can_come_back(tmp_path: Path) -> None:
+    with DataDirectory(tmp_path, NodeIdentity(1, 1, "c")) as directory, closing(LogStore.of(directory)) as store:
+        for index, level, expected in ((1, SIDELOADING - 1, (2, [])), (2, SIDELOADING, (FORMAT, [1]))):
+            node: Any = SimpleNamespace(config=SimpleNamespace(table=SimpleNamespace(level=level)))
+            maybe_raise_format(node, directory, store)
+            entry = Entry(Index(index), Term(1), data=bytes(SIDELOADED_BYTES + 1))
+            store.write([GroupUpdate(FIRST_SHARD_GROUP, None, [entry])], may_wait=True)
+            assert (format_of(tmp_path), numbers_in(directory.log_path)) == expected
+
+
+def test_a_server_removes_the_files_of_entries_that_its_image_has(start: Callable[..., Server], tmp_path: Path) -> None:
+    log = tmp_path / "data" / "log"
+    with DataDirectory(log.parent) as directory, closing(LogStore.of(directory)) as store:
+        store.open_for_writing()
+    (log / "entries-000007").write_bytes(b"what a power cut has left")
+    client, value = Connection(start("--log-retain-entries", "0").port), bytes(SIDELOADED_BYTES)
+    assert [client("SET", "key", value), client("SAVE")] == [b"OK", b"OK"]
+    eventually(lambda: not numbers_in(log))
+    assert client("GET", "key") == value

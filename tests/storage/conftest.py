@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import shutil
 import threading
@@ -26,7 +27,7 @@ from redraft.raft.messages import ConfState
 from redraft.server.shard_storage import DiskShardStorage, new_shard, shard_groups
 from redraft.settings import Settings
 from redraft.storage import image as images
-from redraft.storage import synced
+from redraft.storage import sideloaded, synced
 from redraft.storage.directory import DataDirectory
 from redraft.storage.image import NEW_FILE, Image
 from redraft.storage.log_store import GroupUpdate, LogStore
@@ -49,6 +50,20 @@ BACKGROUND_WORK = (
     "num-running-compactions",
 )
 """RocksDB's counts, all zero while it does nothing by itself."""
+
+
+_synced_bytes: dict[int, int] = {}
+"""How much of a file was there at its last fdatasync, by inode."""
+
+
+@pytest.fixture(autouse=True)
+def _watch_fdatasync(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fdatasync(descriptor: int) -> None:
+        status = os.fstat(descriptor)
+        _synced_bytes[status.st_ino] = status.st_size
+
+    _synced_bytes.clear()
+    monkeypatch.setattr(sideloaded, "os", SimpleNamespace(**{**vars(os), "fdatasync": fdatasync}))
 
 
 class FakeClock:
@@ -184,7 +199,7 @@ class ShardNode:
             self.node.on_persisted(persists)
 
     def _write(self, persists: list[Persist]) -> None:
-        self.store.write([GroupUpdate(p.group, p.ready.hard_state, p.ready.entries) for p in persists])
+        self.store.write([GroupUpdate(p.group, p.ready.hard_state, p.ready.entries) for p in persists], may_wait=True)
         if any(persist.needs_fsync(self.settings.appendfsync) for persist in persists):
             self.at("log written")
             self.store.sync()
@@ -199,9 +214,9 @@ class Disk:
     """What a power cut leaves of a node's directory (or of one that has no more than a log in `log`).
 
     Of a log file, each sector that was written since the last sync is there or is not, by chance, whatever its order; a
-    file made since then may be missing. `SYNCED` and its copy hold any value that they had. The file of an unfinished
-    flush holds anything. All else is taken to be there as it stands: RocksDB syncs its other files before it relies on
-    them.
+    file made since then may be missing. Of a file of sideloaded entries, what was not synced is gone. `SYNCED` and
+    its copy hold any value that they had. The file of an unfinished flush holds anything. All else is taken to be there
+    as it stands: RocksDB syncs its other files before it relies on them.
     """
 
     def __init__(self, path: Path, log: LogStore, image: Image | None, rng: random.Random) -> None:
@@ -211,6 +226,7 @@ class Disk:
         # Its own: what it draws depends on which files RocksDB has just now, and must not change what the test does.
         self._rng = random.Random(rng.getrandbits(64))
         self._log = path / "log"
+        _synced_bytes.update({each.st_ino: each.st_size for each in map(Path.stat, self._log.glob("entries-*"))})
         self._marks: list[bytes] = []
         self._synced: dict[int, bytes] = {}
         self._sync_log = log.sync
@@ -262,6 +278,8 @@ class Disk:
             return None  # RocksDB has removed it by now: nothing needs it
         if path.name in synced.FILES:
             return self._rng.choice(self._marks[-20:])
+        if path.name.startswith(sideloaded.PREFIX):
+            return data[: _synced_bytes.get(inode, 0)]
         if path.name == NEW_FILE:
             return self._rng.choice([None, b"", data[: self._rng.randint(0, len(data))], data])
         if path.suffix == ".log" and path.parent == self._log:

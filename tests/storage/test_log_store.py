@@ -285,7 +285,7 @@ def test_an_entry_that_is_too_large_to_go_with_others_is_read_when_its_turn_come
     store.empty_memory()
     records: list[bytes] = []
     decode = log_records.decode_entry
-    monkeypatch.setattr(log_store, "decode_entry", lambda key, record: records.append(record) or decode(key, record))
+    monkeypatch.setattr(log_store, "decode_entry", lambda *given: records.append(given[1]) or decode(*given))
     log, found = store.group(ONE), list[Entry]()
     while len(found) < 5:
         found += log.entries(Index(len(found) + 1), Index(6), 200)

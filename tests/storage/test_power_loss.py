@@ -15,7 +15,7 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.raft.messages import Entry, EntryKind, HardState
 from redraft.shard.entry import EntryHeader, LoggedRun
 from redraft.shard.executor import Executor
-from redraft.storage import group_log, log_store
+from redraft.storage import group_log, log_store, sideloaded
 from redraft.storage.log_store import GroupUpdate, LogStore
 from support.tries import tries
 
@@ -34,9 +34,11 @@ SETTINGS = {"flush_dirty_keys": 100, "log_retain_entries": 5}
 
 @pytest.fixture(autouse=True)
 def _small_buffers(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have RocksDB change its log files, and use old ones again, every few dozen entries."""
+    """Have RocksDB change its log files, and use old ones again, every few dozen entries; and sideload some."""
     monkeypatch.setattr(log_store, "WRITE_BUFFER_BYTES", 64 << 10)
     monkeypatch.setattr(group_log, "TAIL_BYTES", 8 << 10)
+    monkeypatch.setattr(log_store, "SIDELOADED_BYTES", 2500)
+    monkeypatch.setattr(sideloaded, "FILE_BYTES", 10_000)
 
 
 @pytest.mark.parametrize("seed", range(tries(2)))
@@ -55,7 +57,7 @@ def test_a_log_keeps_what_was_synced_and_a_prefix_of_the_rest(seed: int, harness
                 index = Index(len(written) + 1)
                 new.append(Entry(index, Term(cut), EntryKind.NORMAL, rng.randbytes(rng.randint(0, 3000))))
                 written.append(new[-1])
-            store.write([GroupUpdate(GROUP, HardState(Term(cut), commit=Index(len(written))), new)])
+            store.write([GroupUpdate(GROUP, HardState(Term(cut), commit=Index(len(written))), new)], may_wait=True)
             if rng.random() < 0.3:
                 store.sync()
                 synced = len(written)
