@@ -3,7 +3,8 @@ logs of both.
 
 At the source: SEAL, then GIVE, or UNSEAL. At the destination: RECEIVE begins an attempt, BULK has the keys of some
 places, BRING some that have changed since, OWN the last ones, and makes the shard the owner; or DECLINE. CLEAR deletes
-at either what is left of a move that is over. SETTLE is logged only after a recovery.
+at either what is left of a move that is over. SETTLE is logged only after a recovery. GENERATIONS precedes the keys of
+a split, so that the new shard's image can begin as a checkpoint of the source's (`node.flusher`).
 
 A key is brought as its record, as the image has it (`values.codec`); an empty one says that the key is gone. A large
 value comes in portions: behind the first one the number of the database has a `+`, and what comes is added. Each shard
@@ -24,7 +25,7 @@ from redraft.keyspace import library
 from redraft.keyspace.bulk import MORE_OF_IT, RECEIPTS
 from redraft.keyspace.database import Database
 from redraft.keyspace.ownership import ALL_SLOTS, STALE, Ownership
-from redraft.levels import BULKS, MOVES, SETTLING
+from redraft.levels import BULKS, CHECKPOINTS, MOVES, SETTLING
 from redraft.resp.reply import OK, Status
 from redraft.slots import SlotRanges, in_ranges, key_slot
 from redraft.values import codec
@@ -113,11 +114,22 @@ def receive(context: Context, argv: list[bytes]) -> Reply:
     if earlier is not None and earlier.is_owned:
         return OWNED
     received = ownership.receive(move, attempt, slots)
+    context.keyspace.brought_bytes = 0
     if context.keyspace.delete_slots(slots, CLEARED_KEYS) >= CLEARED_KEYS:  # of an earlier attempt
         context.keyspace.ownership = ownership.decline(move, attempt - 1, slots)
         return MORE
     context.keyspace.ownership = received
     return context.now_ms
+
+
+@_word(
+    "REDRAFT GENERATIONS", -3, level=CHECKPOINTS,
+    summary="If no key is here, name the databases in the image as another shard does: <generation> [<generation> ...]",
+)  # fmt: skip
+def take_generations(context: Context, argv: list[bytes]) -> Reply:
+    context.keyspace.take_generations([parse.positive(each) for each in argv[2:]])
+    context.select(context.database)
+    return OK
 
 
 @_word(
@@ -142,8 +154,13 @@ def bring_bulk(context: Context, argv: list[bytes]) -> Reply:
         return MISSED
     brought = context.keyspace.at_hand.take(argv[6], argv[7])
     if brought.strings:
-        _take_strings(context, brought.database, brought.string_keys, brought.strings)
+        database = _database(context, brought.database)
+        database.bring_strings(brought.string_keys, brought.strings)
+        _note_new(context, database, brought.string_keys)
     _take_records(context, [brought.database] * len(brought.keys), brought.keys, brought.records, int(argv[5]))
+    if len(brought.keys) > 1:  # a portion of a large value comes alone, and its key may be gone
+        _database(context, brought.database).dirty_by_slot(brought.keys)
+    context.keyspace.brought_bytes += len(argv[7])
     return context.now_ms
 
 
@@ -171,8 +188,7 @@ def _take(context: Context, brought: list[bytes], later_ms: int) -> None:
 def _take_strings(context: Context, number: bytes, keys: list[bytes], strings: list[bytes]) -> None:
     database = _database(context, number)
     database.replace_all(keys, strings)
-    if number != RECEIPTS:
-        _note_new(context, database, keys)
+    _note_new(context, database, keys)
 
 
 def _take_records(
@@ -190,8 +206,7 @@ def _take_records(
         database.put(key, value, keeps_deadline=False)
         if deadline_ms is not None:
             database.set_deadline(key, min(deadline_ms + later_ms, LAST_MS))
-        if number != RECEIPTS:
-            _note_new(context, database, [key])
+        _note_new(context, database, [key])
 
 
 def _database(context: Context, word: bytes) -> Database:
@@ -208,7 +223,7 @@ def _database(context: Context, word: bytes) -> Database:
 
 def _note_new(context: Context, database: Database, keys: list[bytes]) -> None:
     """Note a use of keys that have just arrived, so that eviction treats them as any others."""
-    if context.uses is not None:
+    if context.uses is not None and database is not context.keyspace.receipts:
         context.uses.of(database).note(keys, context.uses.now_ms)
 
 
@@ -233,6 +248,7 @@ def decline(context: Context, argv: list[bytes]) -> Reply:
 def clear(context: Context, argv: list[bytes]) -> Reply:
     move, ownership = parse.positive(argv[2]), context.keyspace.ownership
     context.keyspace.at_hand.clear()
+    context.keyspace.brought_bytes = 0
     if ownership is None:
         return OK
     context.keyspace.ownership = ownership = ownership.end(move)

@@ -24,8 +24,6 @@ MORE_OF_IT = b"+"
 RECEIPTS = b"-"
 """Stands for the number of a database where receipts are brought."""
 MOST_AT_HAND = 16
-HANDFUL = 64
-"""Keys whose values are looked up at once. Those of the handful in which a span ends are looked up twice."""
 
 
 class Bulk(msgspec.Struct, frozen=True, array_like=True):
@@ -142,7 +140,7 @@ def gather(database: Database, span: Span) -> Gathered:
     bulk = Bulk(span.database, [], [], [], [])
     large: list[bytes] = []
     room_keys, room_bytes, next_place = span.most_keys, span.most_bytes, span.first
-    for places, keys in _handfuls(database, span):
+    for places, keys in database.keys_between(span.first, span.end):
         some = keys[: max(0, room_keys)]
         strings, taken = _maybe_strings(database, some, span.large_bytes), 0
         if strings is not None and (size := sum(map(len, some)) + sum(map(len, strings))) < room_bytes:
@@ -162,13 +160,6 @@ def gather(database: Database, span: Span) -> Gathered:
                 room_bytes -= bulk.add(key, value, database.deadlines.get(key))
             room_keys, room_bytes, next_place = room_keys - 1, room_bytes - len(key), place + 1
     return Gathered(bulk, large, span.end)
-
-
-def _handfuls(database: Database, span: Span) -> Iterator[tuple[list[int], list[bytes]]]:
-    """The places and keys of a span, a handful at a time."""
-    for places, keys in database.keys_between(span.first, span.end):
-        for first in range(0, len(keys), HANDFUL):
-            yield places[first : first + HANDFUL], keys[first : first + HANDFUL]
 
 
 def _maybe_strings(database: Database, keys: list[bytes], most_bytes: int) -> list[bytes] | None:

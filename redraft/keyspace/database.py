@@ -16,7 +16,7 @@ is about to change a key calls one of the methods below *before* the change; the
 That is why a value may be changed in place only between `mutable()` (which freezes) and the end of the handler.
 
 Invariants (`check`): `order` has exactly the keys of the segments; `deadlines` only has live keys; `due` mirrors
-`deadlines`; every changed key is in `dirty` or, with its string, in `dirty_strings`.
+`deadlines`; every changed key is in `dirty`, or with its string in `dirty_strings`, or is there and in `dirty_slots`.
 
 What this leaves out: which database a client selected, key patterns, types' commands.
 
@@ -27,21 +27,23 @@ takes and what the next flush writes, all at once.
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Sized
 from functools import partial
+from operator import contains, getitem, setitem
 from random import Random
 from typing import Protocol
 
 from sortedcontainers import SortedList
 
+from redraft.ids import SLOT_COUNT
 from redraft.keyspace.footprint import Footprint, is_sparse
 from redraft.keyspace.graveyard import Graveyard
 from redraft.keyspace.key_order import RUN_KEYS, KeyOrder, sorted_in_slices
 from redraft.keyspace.key_places import CRC_BITS, KeyPlaces
 from redraft.keyspace.sizes import content_bytes
 from redraft.keyspace.slot_counts import SlotCounts
-from redraft.slots import key_slot
+from redraft.slots import key_slot, slots_of
 from redraft.values.value import AnyValue
 
 SEGMENTS = 64
@@ -61,6 +63,10 @@ COPIED_KEYS = 16_384
 
 def _held(segments: Sequence[Mapping[bytes, object]], keys: Iterable[bytes]) -> list[bytes]:
     return [key for key in keys if key in segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]]
+
+
+def _size(segments: Sequence[Sized]) -> int:
+    return sum(map(len, segments))
 
 
 _UNUSED: dict[bytes, AnyValue] = {}
@@ -90,6 +96,7 @@ class Database:
         "changes",
         "deadlines",
         "dirty",
+        "dirty_slots",
         "dirty_strings",
         "due",
         "expired",
@@ -114,7 +121,7 @@ class Database:
         self.size = 0
         """How many keys there are."""
         self._slot_counts: SlotCounts | None = None
-        self.places = KeyPlaces(partial(_held, self.segments))
+        self.places = KeyPlaces(partial(_held, self.segments), partial(_size, self.segments))
         self.order = KeyOrder(on_run=self.places.add_all)
         self.deadlines: dict[bytes, int] = {}
         self.due: SortedList[tuple[int, bytes]] = SortedList()
@@ -123,6 +130,8 @@ class Database:
         self.dirty_strings: dict[bytes, bytes] = {}
         """Keys that were set to a string without a deadline, and the string: that is what the next flush writes,
         unless the key is in `dirty` as well."""
+        self.dirty_slots = 0
+        """Slots of which the next flush writes all keys, as bits (`slots.bits_of`)."""
         self.changes = 0
         """Changes since the last flush began."""
         self.footprint = Footprint()
@@ -158,8 +167,13 @@ class Database:
 
     def peek_all(self, keys: list[bytes]) -> list[AnyValue]:
         """The values of keys that are there, whatever their deadlines. Not to be changed in place."""
+        return list(map(getitem, self._segments_of(keys), keys))
+
+    def _segments_of(self, keys: Iterable[bytes]) -> list[dict[bytes, AnyValue]]:
+        """The segment of each key. With these, a loop in C looks keys up, and the processor overlaps their cache
+        misses."""
         segments = self.segments
-        return [segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key] for key in keys]
+        return [segments[number >> HASH_SHIFT & SEGMENT_MASK] for number in list(map(hash, keys))]
 
     def exists(self, key: bytes, now_ms: int) -> bool:
         """Whether the key exists at `now_ms`."""
@@ -301,6 +315,36 @@ class Database:
         if self.deadlines:
             for key in self.deadlines.keys() & set(keys):
                 self.due.remove((self.deadlines.pop(key), key))
+
+    def bring_strings(self, keys: list[bytes], values: list[bytes]) -> None:
+        """As `replace_all` and `dirty_by_slot`, in half the time where all keys are new. Each key comes once."""
+        self._begin()
+        segments = self._segments_of(keys)
+        if self.flushing is not None or self.on_change is not None or any(map(contains, segments, keys)):
+            self.replace_all(keys, values)
+            self.dirty_by_slot(keys)
+            return
+        deque(map(setitem, segments, keys, values), maxlen=0)
+        self.changes += len(keys)
+        self.size += len(keys)
+        self.footprint.held_bytes += sum(map(len, keys)) + sum(map(len, values))
+        self.order.add_all(keys)
+        counts = Counter(slots_of(keys))
+        self._dirty_between(min(counts), max(counts))
+        if self._slot_counts is not None:
+            self._slot_counts.add_counted(keys, counts)
+
+    def dirty_by_slot(self, keys: list[bytes]) -> None:
+        """Have the next flush find some keys, which are there, by their slots. A move brings millions of keys of few
+        slots, and a set of them all would hold the node up each time that it grows."""
+        slots = list(slots_of(keys))
+        self._dirty_between(min(slots), max(slots))
+        for key in keys:
+            self.dirty.discard(key)
+            self.dirty_strings.pop(key, None)
+
+    def _dirty_between(self, first_slot: int, last_slot: int) -> None:
+        self.dirty_slots |= (2 << last_slot) - (1 << first_slot)
 
     def delete(self, key: bytes, *, is_reaped: bool = False) -> bool:
         """Remove a key whatever its deadline; whether it was there. With `is_reaped` it stays in `due`."""
@@ -512,9 +556,9 @@ class Database:
         self.due.update((deadline_ms, key) for key, deadline_ms in self.deadlines.items())
 
     def dirty_all(self) -> None:
-        """Have the next flush write every key: there is an image to be made anew. O(n)."""
-        self.dirty = {key for segment in self.segments for key in segment}
-        self.dirty_strings = {}
+        """Have the next flush write every key: there is an image to be made anew. O(1)."""
+        self.dirty, self.dirty_strings = set(), {}
+        self.dirty_slots = (1 << SLOT_COUNT) - 1 if self.size else 0
 
     def abandon(self) -> None:
         """Free all that is here in slices: nobody needs this database any more. Code that still refers to it, as the
@@ -522,10 +566,10 @@ class Database:
         parts = (self.order, self.places, self.deadlines, self.due, self.dirty, self.dirty_strings)
         self.graveyard.take_in(self.segments, *parts, *self.footprint.parts())
         self.segments, self.size, self.footprint = [_UNUSED] * SEGMENTS, 0, Footprint()
-        self.places = KeyPlaces(partial(_held, self.segments))
+        self.places = KeyPlaces(partial(_held, self.segments), partial(_size, self.segments))
         self.order = KeyOrder(on_run=self.places.add_all)
         self.deadlines, self.due = {}, SortedList()
-        self.dirty, self.dirty_strings, self._slot_counts = set(), {}, None
+        self.dirty, self.dirty_strings, self.dirty_slots, self._slot_counts = set(), {}, 0, None
 
     def _before_change(self, key: bytes, *, told: bool = True) -> None:
         if self.flushing is not None:

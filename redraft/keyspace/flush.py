@@ -15,10 +15,14 @@ many as its time allows. Sorting a million keys at once would take half a second
 keys of a slot are sorted when its turn comes. Where many keys crowd into one slot, and where the image has no slots
 (`image_keys`), a sample of the keys, sorted, tells into which of many runs each key belongs.
 
+Some slots are dirty as a whole: a move has brought them, or the image is made anew. The flush *walks* through their
+keys by place (`key_places`), adds a run at a time to `waiting`, and writes the slots that it has passed. A key that
+changes ahead of the walk is put aside, too, and joins the next run.
+
 Most keys have strings, which are read and written by the handful; a handful with anything else in it, a key at a time.
 
 Invariants: a key that is in `waiting` or in `strings` is not written yet, and what `waiting` says goes where it is in
-both; a key in `saved` is in `waiting`; `saved` and `strings` never hold a state later than N.
+both; a key in `saved` is in `waiting`, or joins the next run; `saved` and `strings` never hold a state later than N.
 
 What this leaves out: files (the writer's), when to flush (the shard's), and making the result durable (`finish`).
 """
@@ -34,7 +38,8 @@ from typing import TYPE_CHECKING, Protocol
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.database import HASH_SHIFT, SEGMENT_MASK
 from redraft.keyspace.image_keys import prefix_of
-from redraft.slots import slots_of
+from redraft.keyspace.key_places import CRC_BITS, place_of
+from redraft.slots import ranges_in, slots_of
 from redraft.values import codec
 
 if TYPE_CHECKING:
@@ -87,7 +92,17 @@ Saved = bytes | tuple[codec.FrozenRecord | None, int | None]
 class DatabaseFlush:
     """What a flush still has to write of one database."""
 
-    __slots__ = ("_database", "_has_slots", "prefix", "saved", "strings", "waiting")
+    __slots__ = (
+        "_changed_ahead",
+        "_database",
+        "_has_slots",
+        "_slots",
+        "_walked_to",
+        "prefix",
+        "saved",
+        "strings",
+        "waiting",
+    )
 
     def __init__(self, database: Database, *, has_slots: bool) -> None:
         """`has_slots`: the image's keys do (see `image_keys`)."""
@@ -97,21 +112,38 @@ class DatabaseFlush:
         self.waiting = database.dirty
         self.strings = database.dirty_strings
         self.saved: dict[bytes, Saved] = {}
+        self._slots = database.dirty_slots
+        """The slots of the walk, as bits; 0 when it is over."""
+        self._walked_to = 0
+        """The place where the walk goes on."""
+        self._changed_ahead: list[bytes] = []
+        database.dirty_slots = 0
         database.dirty = set()
         database.dirty_strings = {}
         database.flushing = self
 
     def __len__(self) -> int:
-        """Keys still to be written, those twice that are in both."""
+        """Keys still to be written, those twice that are in both; without those that the walk has not come to."""
         return len(self.waiting) + len(self.strings)
 
     def save(self, key: bytes) -> None:
         """Put the key's present state aside if the flush still needs it; called just before it changes."""
-        if key in self.waiting and key not in self.saved:
+        if key in self.waiting:
+            if key not in self.saved:
+                self.saved[key] = self._as_of_now(key)
+        elif self._slots and key not in self.saved and self._is_ahead(place_of(key)):
             self.saved[key] = self._as_of_now(key)
+            self._changed_ahead.append(key)
+
+    def _is_ahead(self, place: int) -> bool:
+        return place >= self._walked_to and bool(self._slots >> (place >> CRC_BITS) & 1)
 
     def save_all(self, keys: Iterable[bytes]) -> None:
         """As `save` for each key; called just before they change. The order reaches nothing."""
+        if self._slots:
+            for key in keys:
+                self.save(key)
+            return
         if not self.waiting:
             return
         saved = self.saved
@@ -131,8 +163,10 @@ class DatabaseFlush:
         by_slot = yield from self._deal()
         keys: list[bytes] = []
         places: list[bytes] = []
-        # To sort many slots would take 3 ms.
-        for slot in sorted(by_slot) if len(by_slot) < FEW_SLOTS else range(SLOT_COUNT):
+        for slot in self._whole_slots(by_slot):
+            if slot is None:
+                yield RUN_UNITS
+                continue
             head = self.prefix + slot.to_bytes(2, "big") if self._has_slots else self.prefix
             dealt = by_slot.pop(slot, [])
             for run in [dealt] if len(dealt) <= CROWDED_KEYS else (yield from self._divide(dealt)):
@@ -146,6 +180,40 @@ class DatabaseFlush:
                     keys, places = [], []
         yield from self._write_all(keys, places, writer)
         self._database.flushing = None
+
+    def _whole_slots(self, by_slot: dict[int, list[bytes]]) -> Iterator[int | None]:
+        """The slots to write, in order, each when all its keys are dealt out; None after a run of the walk."""
+        first = 0
+        for end in chain(self._walk(by_slot), [SLOT_COUNT]):
+            # To sort many slots would take 3 ms.
+            yield from sorted(filter(end.__gt__, by_slot)) if len(by_slot) < FEW_SLOTS else range(first, end)
+            first = end
+            if end < SLOT_COUNT:
+                yield None
+
+    def _walk(self, by_slot: dict[int, list[bytes]]) -> Iterator[int]:
+        """Deal out the keys of the dirty slots, a run at each step; yield the first slot that may get more."""
+        while self._slots and self._database.places.prepare(RUN_KEYS):
+            yield 0
+        for first, last in ranges_in(self._slots):
+            self._walked_to, end = first << CRC_BITS, last + 1 << CRC_BITS
+            while self._walked_to < end:
+                found, self._walked_to = self._next_run(end)
+                run = dict.fromkeys(found + self._changed_ahead)
+                self._changed_ahead = []
+                self._deal_out([key for key in run if key not in self.waiting and key not in self.strings], by_slot)
+                self.waiting.update(run)
+                yield min(last, self._walked_to >> CRC_BITS) if self._has_slots else 0
+        self._slots = 0
+
+    def _next_run(self, end: int) -> tuple[list[bytes], int]:
+        """The next keys of the walk before a place, and the place behind them."""
+        found: list[bytes] = []
+        for places, keys in self._database.keys_between(self._walked_to, end):
+            found += keys
+            if len(found) >= RUN_KEYS:
+                return found, places[-1] + 1
+        return found, end
 
     def _write_all(self, all_keys: list[bytes], places: list[bytes], writer: RecordWriter) -> Iterator[int]:
         """Write keys to their places in the image."""
@@ -223,13 +291,16 @@ class DatabaseFlush:
             while part := list(islice(keys, RUN_KEYS)):
                 if known:
                     part = [key for key in part if key not in known]
-                if self._has_slots:
-                    # As a loop that appends each key to the list of its slot, in two thirds of the time.
-                    deque(map(list.append, map(by_slot.__getitem__, slots_of(part)), part), maxlen=0)
-                else:
-                    by_slot[0] += part
+                self._deal_out(part, by_slot)
                 yield RUN_UNITS
         return by_slot
+
+    def _deal_out(self, keys: list[bytes], by_slot: dict[int, list[bytes]]) -> None:
+        if self._has_slots:
+            # As a loop that appends each key to the list of its slot, in two thirds of the time.
+            deque(map(list.append, map(by_slot.__getitem__, slots_of(keys)), keys), maxlen=0)
+        else:
+            by_slot[0] += keys
 
     def _divide(self, keys: list[bytes]) -> Generator[int, None, list[list[bytes]]]:
         """Many keys in runs of about `RUN_KEYS`, by a sample of them."""
@@ -244,7 +315,7 @@ class DatabaseFlush:
 
     def check(self) -> None:
         """Assert the invariants."""
-        assert set(self.saved) <= self.waiting
+        assert set(self.saved) <= self.waiting.union(self._changed_ahead)
 
 
 class Flush:
@@ -256,7 +327,7 @@ class Flush:
     __slots__ = ("_work", "keys", "parts")
 
     def __init__(self, databases: list[Database], writer: RecordWriter, *, has_slots: bool) -> None:
-        dirty = [database for database in databases if database.dirty or database.dirty_strings]
+        dirty = [each for each in databases if each.dirty or each.dirty_strings or each.dirty_slots]
         parts = [DatabaseFlush(database, has_slots=has_slots) for database in dirty]
         self.parts = sorted(parts, key=lambda part: part.prefix)
         self.keys = self.remaining()

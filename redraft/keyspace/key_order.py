@@ -17,7 +17,7 @@ from __future__ import annotations
 import heapq
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator
-from itertools import chain, islice
+from itertools import chain, filterfalse, islice
 from random import Random
 from typing import Any
 
@@ -111,10 +111,12 @@ class KeyOrder:
 
     def add_all(self, keys: list[bytes]) -> None:
         """Add keys that are not there, each once."""
-        if self._gone:
-            for key in keys:
-                self.add(key)
-            return
+        if self._gone and (back := list(filter(self._gone.__contains__, keys))):
+            keys = list(filterfalse(self._gone.__contains__, keys))
+            for key in back:  # one by one: a set copies itself after much of it went by difference_update
+                self._gone.remove(key)
+            if self._on_run is not None:
+                self._on_run(back)
         self._fresh.update(dict.fromkeys(keys))
         if len(self._fresh) >= self.run_keys:
             self.close_run()

@@ -27,10 +27,11 @@ there twice, may be there as well.
 from __future__ import annotations
 
 from binascii import crc_hqx
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import compress, repeat
+from operator import add
 from zlib import crc32
 
 from redraft.ids import SLOT_COUNT
@@ -52,12 +53,16 @@ PARTS = SLOTS_A_LIST << 8
 """A crowded list is divided by slot and by the first 8 bits of the CRC."""
 DEALT_KEYS = 4096
 """Waiting keys that one call of a scan deals out, in 2 ms."""
+HANDFUL = 64
+"""About so many keys of a range are handed out at once. Whoever needs only the first few pays for no more."""
 DELETIONS_A_SWEEP = 1024
 SWEPT_KEYS = 4096
 """Keys that a sweep looks at, half a millisecond; and deleted keys that may stay where they are for good."""
 
 _LIST_OF_CRC = [crc % SLOT_COUNT // SLOTS_A_LIST for crc in range(1 << 16)]
 """The number of a key's list by the key's CRC-16, of which its slot is the remainder."""
+_FIRST_PLACE_OF_CRC = list(range(0, PLACES, 1 << CRC_BITS)) * ((1 << 16) // SLOT_COUNT)
+"""The first place of a key's slot, by the same."""
 
 
 def place_of(key: bytes) -> int:
@@ -69,8 +74,10 @@ def _places_of(keys: list[bytes]) -> list[int]:
     """The place of each key, in a third of the time if none has a hash tag."""
     if may_have_tags(keys):
         return list(map(place_of, keys))
-    crcs = zip(map(crc_hqx, keys, repeat(0)), map(crc32, keys), strict=True)
-    return [slot_crc % SLOT_COUNT << CRC_BITS | (crc or 1) for slot_crc, crc in crcs]
+    crcs = list(map(crc32, keys))
+    if 0 in crcs:
+        return list(map(place_of, keys))
+    return list(map(add, map(_FIRST_PLACE_OF_CRC.__getitem__, map(crc_hqx, keys, repeat(0))), crcs))
 
 
 class KeyPlaces:
@@ -86,13 +93,13 @@ class KeyPlaces:
     """
 
     __slots__ = (
-        "_crowded", "_deleted", "_entries", "_held", "_lists", "_ordered", "_ordered_places", "_scanned", "_swept_to",
-        "_tidied_at", "_unplaced_runs",
+        "_crowded", "_deleted", "_entries", "_held", "_lists", "_ordered", "_ordered_places", "_scanned", "_size",
+        "_swept_to", "_tidied_at", "_unplaced_runs",
     )  # fmt: skip
 
-    def __init__(self, held: Callable[[Iterable[bytes]], list[bytes]]) -> None:
-        """`held` tells which of some keys are there."""
-        self._held = held
+    def __init__(self, held: Callable[[Iterable[bytes]], list[bytes]], size: Callable[[], int] = lambda: -1) -> None:
+        """`held` tells which of some keys are there, and `size` how many are there in all, if that is known."""
+        self._held, self._size = held, size
         self._lists: list[list[bytes]] = [[]]
         self._crowded: dict[int, list[list[bytes]]] = {}
         """The parts of each list that was divided; what has come since then stands in the list."""
@@ -194,7 +201,10 @@ class KeyPlaces:
     def _divide(self, number: int) -> None:
         """Move the keys of a list to its parts."""
         crowd = self._lists[number]
-        self._tidy(crowd)
+        if not self._is_tidy():
+            self._tidy(crowd)
+        elif crowd is self._ordered:
+            self._ordered = None
         parts = self._crowded.get(number)
         if parts is None:
             parts = self._crowded[number] = [[] for _ in range(PARTS)]
@@ -245,10 +255,11 @@ class KeyPlaces:
         if self.settle(DEALT_KEYS) and self._unplaced_runs:
             return [], max(place, 1)
         found: list[bytes] = []
+        is_tidy = self._is_tidy()
         for end, keys in self._lists_from(place):
             if not keys:
                 continue
-            places = self._in_order(keys)
+            places = self._in_order(keys, is_tidy=is_tidy)
             first = bisect_left(places, place)
             last = first + count - len(found)
             if last < len(keys):
@@ -261,16 +272,19 @@ class KeyPlaces:
         return found, 0
 
     def keys_between(self, first: int, end: int) -> Iterator[tuple[list[int], list[bytes]]]:
-        """The keys with places from `first` up to but not including `end`, in order, a list at a time: their places,
-        and themselves. Nothing may change meanwhile."""
+        """The keys with places from `first` up to but not including `end`, in order, a handful at a time: their
+        places, and themselves. Keys of one place come together. Nothing may change meanwhile."""
         self.settle(self._entries)
+        is_tidy = self._is_tidy()
         for list_end, keys in self._lists_from(first):
             if keys is self._ordered and len(keys) == len(self._ordered_places) and self._tidied_at != self._deleted:
                 self._tidy_ordered(keys)
-            places = self._in_order(keys) if keys else []
+            places = self._in_order(keys, is_tidy=is_tidy) if keys else []
             start, stop = bisect_left(places, first), bisect_left(places, end)
-            if start < stop:
-                yield places[start:stop], keys[start:stop]
+            while start < stop:
+                after = bisect_right(places, places[min(start + HANDFUL, stop) - 1], start)
+                yield places[start:after], keys[start:after]
+                start = after
             if list_end >= end:
                 return
 
@@ -290,14 +304,21 @@ class KeyPlaces:
             for part in range(first, (number + 1) * PARTS):
                 yield part + 1 << PART_SHIFT, parts[part % PARTS]
 
-    def _in_order(self, keys: list[bytes]) -> list[int]:
+    def _is_tidy(self) -> bool:
+        """Whether no key stands here that is deleted, or stands twice. All live keys must have been added."""
+        return self._entries == self._size()
+
+    def _in_order(self, keys: list[bytes], *, is_tidy: bool) -> list[int]:
         """Put a list in order; the places of its keys."""
         if keys is not self._ordered or len(keys) != len(self._ordered_places):
-            self._tidy(keys)
+            if not is_tidy:
+                self._tidy(keys)
             places = _places_of(keys)
-            keys.sort(key=dict(zip(keys, places, strict=True)).__getitem__)
-            places.sort()
-            self._ordered, self._ordered_places, self._tidied_at = keys, places, self._deleted
+            # Floats hold a place exactly, and are sorted in half the time that such large integers take.
+            positions = sorted(range(len(keys)), key=list(map(float, places)).__getitem__)
+            keys[:] = map(keys.__getitem__, positions)
+            self._ordered, self._ordered_places = keys, list(map(places.__getitem__, positions))
+            self._tidied_at = self._deleted
         return self._ordered_places
 
     # The whole.

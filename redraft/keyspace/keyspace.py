@@ -101,8 +101,9 @@ class Keyspace:
     """
 
     __slots__ = (
-        "_abandoned", "_next_generation", "_on_change", "at_hand", "databases", "generations", "graveyard", "has_slots",
-        "library", "limit", "observers", "ownership", "receipts", "thresholds", "trial", "waiters",
+        "_abandoned", "_next_generation", "_on_change", "at_hand", "brought_bytes", "databases", "generations",
+        "graveyard", "has_slots", "library", "limit", "observers", "ownership", "receipts", "thresholds", "trial",
+        "waiters",
     )  # fmt: skip
 
     def __init__(self, database_count: int = FIRST_LIMIT) -> None:
@@ -129,6 +130,8 @@ class Keyspace:
         """Which slots are here; None where the shard has taken part in no move, and has those that it began with."""
         self.at_hand = AtHand()
         """Keys that the log is about to bring, and that this node has in another shard. This is not replicated."""
+        self.brought_bytes = 0
+        """The bulks that a move which is not over has brought since the last flush began. They make no flush due."""
         self.waiters = Waiters()
         self.observers: list[Observer] = []
         """Who is called before each change (see `observe`)."""
@@ -234,15 +237,32 @@ class Keyspace:
         self._tell_of_all(number)
         if self.ownership is not None:
             self.ownership = self.ownership.after_flush()
-        fresh = self._new_database(self._next_generation)
+        self._begin_generation(number, self._next_generation)
+
+    def _begin_generation(self, number: int, generation: int) -> None:
+        """Put an empty database of a generation that was never used in the place of another."""
+        old, fresh = self.database(number), self._new_database(generation)
         fresh.expired = old.expired
         fresh.changes = old.changes + old.size
-        self._next_generation += 1
+        self._next_generation = max(self._next_generation, generation + 1)
         self.databases[number], self.generations[number] = fresh, fresh.generation
         if old.flushing is None:
             old.abandon()
         else:
             self._abandoned.append(old)
+
+    def take_generations(self, generations: list[int]) -> None:
+        """Give the databases the generations that those of another shard have, so that keys from there keep their names
+        in the image. Nothing changes if any key is here, and no generation that was dropped is used again."""
+        if any(database.size for database in self.databases.values()):
+            return
+        first_unused = self._next_generation
+        for number, generation in enumerate(generations[: len(self.generations)]):
+            if generation not in self.generations:
+                if generation >= first_unused:
+                    self._begin_generation(number, generation)
+            elif self.generations[number] != generation:
+                self.swap(number, self.generations.index(generation))
 
     def flush_all(self) -> None:
         """Empty every database (FLUSHALL)."""
@@ -269,20 +289,24 @@ class Keyspace:
 
     def begin_flush(self, writer: RecordWriter) -> Flush:
         """Start a flush of the keyspace as it is now; the meta to record with it is `meta()` of the same moment."""
-        parts = self.parts()
+        parts, self.brought_bytes = self.parts(), 0
         for database in parts:
             database.changes = 0
         return Flush(parts, writer, has_slots=self.has_slots)
 
     def put_slots_into_image(self, *, is_empty: bool) -> None:
         """Have the image's keys begin with their slots from the next flush on. It writes all keys if the image has some
-        without; O(their number) then."""
+        without."""
         if self.has_slots:
             return
         self.has_slots = True
         if not is_empty:
-            for database in self.parts():
-                database.dirty_all()
+            self.dirty_all()
+
+    def dirty_all(self) -> None:
+        """Have the next flush write all keys, for an image that has none of the earlier records."""
+        for database in self.parts():
+            database.dirty_all()
 
     def changes(self) -> int:
         """Changes since the last flush began (INFO's rdb_changes_since_last_save)."""

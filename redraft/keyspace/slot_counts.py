@@ -54,6 +54,13 @@ class SlotCounts:
         for slot, count in Counter(slots_of(keys)).items():
             self._change(slot, -count)
 
+    def add_counted(self, keys: list[bytes], counts: Counter[int]) -> None:
+        """Keys have come, of which each slot has so many."""
+        if self.counted_segments < len(self._segments):
+            self.add_all(keys, 1)
+        else:
+            self.by_slot.update(counts)
+
     def memory_bytes(self) -> int:
         """What the counts take: the dict, and a number for each slot. Most counts are small, and take nothing."""
         return sys.getsizeof(self.by_slot) + NUMBER_BYTES * len(self.by_slot)

@@ -13,6 +13,11 @@ read (DEBUG RELOAD, DEBUG DIGEST). What is in memory is not touched by that, nor
 another node lead if one can, and its next flush writes all keys to a new image, which is read once before it takes the
 place of the damaged one. If that is damaged as well, the disk is of no use: the node stops.
 
+The keys that a move brings make no flush due before that move is over: the log has them, and a start reads them from
+there about as fast as from an image. After a split, the new shard's first flush does not write them either. It begins
+with a checkpoint of the source's image on this node, drops the ranges of other slots, and writes only what differs
+(`storage.checkpoint_writer`); that takes the image's place as a new one does. Each replica decides this by itself.
+
 A flush holds its image's files open, and takes a slice of each tick. So only `MOST_FLUSHES` shards of a node flush at a
 time, and the others wait in a queue.
 
@@ -125,8 +130,9 @@ class ShardStorage(Protocol):
     def writer(self) -> ImageWriter:
         """Begin to write a flush."""
 
-    def new_image(self) -> ImageWriter:
-        """Begin to write an image of its own, of all keys; when it is finished it takes the place of the image."""
+    def new_image(self, source: ShardStorage | None = None) -> ImageWriter:
+        """Begin to write an image of its own, of all keys; when it is finished it takes the place of the image. It
+        shares files with the image of `source`, where that has the same records. Raises DamagedDataError."""
 
     def compact_log(self, index: Index) -> None:
         """Let go of the log up to and including `index`."""
@@ -184,7 +190,16 @@ class Flusher:
         self.gap_end = Index(0)
         """The entry up to which the log must be let go, since damage has left a gap in it (`log_damage`); else 0."""
         self._is_new = False
-        """Whether the flush under way makes a new image."""
+        """Whether the flush under way makes a new image for a damaged one."""
+        self._next_source: Flusher | None = None
+        self._source: Flusher | None = None
+        """The shard with a checkpoint of whose image the next flush begins, and the one under way has begun."""
+
+    def on_split_off(self, source: Flusher) -> None:
+        """The shard has got all its keys from another shard of this node. If they are so many that a flush is due, that
+        begins with the other's image."""
+        if self._shard.logged_bytes_since_flush >= self._node.settings.flush_log_bytes:
+            self._next_source = source
 
     def request(self, on_done: Callable[[], None] | None = None) -> None:
         """Flush all that is applied by now; `on_done` is called when it is durable."""
@@ -298,6 +313,7 @@ class Flusher:
         self._shard.clear()
 
     def _break_off(self) -> None:
+        self._next_source = None
         if self.phase is Phase.WRITING:
             assert self.writer is not None
             self.writer.abort()
@@ -320,7 +336,7 @@ class Flusher:
 
     def _due(self) -> bool:
         """Whether enough was logged, or enough keys are dirty, to begin a flush."""
-        logged = self._shard.logged_bytes_since_flush
+        logged = self._shard.logged_bytes_since_flush - self._shard.keyspace.brought_bytes
         settings = self._node.settings
         if logged >= settings.flush_log_bytes:
             return True
@@ -334,16 +350,36 @@ class Flusher:
         self._started_ns = self._node.clock.monotonic_ns()
         self._is_new = self.makes_anew
         if self._is_new:
-            self.writer = self._storage.new_image()
+            self._source, self.writer = None, self._storage.new_image()
         else:
             try:
-                self.writer = self._storage.writer()
+                self.writer = self._maybe_checkpoint() or self._storage.writer()
             except DamagedDataError as error:
                 # The image was closed while idle, and cannot be opened again.
                 self.on_image_damaged(error)
                 return
         self._point = self._shard.begin_flush(self.writer)
         self.phase = Phase.WRITING
+
+    def _maybe_checkpoint(self) -> ImageWriter | None:
+        """The writer of an image that begins as a checkpoint, if the shard was split off one that has a whole image."""
+        source, self._source, self._next_source = self._next_source, None, None
+        if source is None or not source._shard.flushed or source.makes_anew:
+            return None
+        try:
+            writer = self._storage.new_image(source._storage)
+        except DamagedDataError as error:
+            source._on_checkpoint_damaged(error)
+            return None
+        self._source = source
+        self._shard.keyspace.dirty_all()
+        return writer
+
+    def _on_checkpoint_damaged(self, error: DamagedDataError) -> None:
+        """Another shard has found damage in files that it shares with this one."""
+        if self._shard.flushed:  # else this node has let go of the shard meanwhile
+            self.on_image_damaged(error)
+            self._node.visit()
 
     def _write_slice(self, *, spares_digests: bool = True) -> None:
         flush = self._shard.flush
@@ -354,7 +390,7 @@ class Flusher:
         while not flush.step(SLICE_UNITS):
             if monotonic_ns() >= end_ns:
                 return
-        if self._is_new and self._digests and spares_digests:
+        if (self._is_new or self._source) and self._digests and spares_digests:
             # Files that another thread reads are not replaced.
             return
         self.phase = Phase.FINISHING
@@ -381,6 +417,8 @@ class Flusher:
         if damage is not None:
             self.phase = Phase.IDLE
             self.on_image_damaged(damage)
+            if self._source is not None:
+                self._source._on_checkpoint_damaged(damage)
         if self.makes_anew and not self._is_new:
             # What was finished is in the damaged image, or is not: it counts for nothing.
             self.phase = Phase.IDLE

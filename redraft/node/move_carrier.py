@@ -45,7 +45,7 @@ from redraft.ids import GroupId
 from redraft.keyspace import bulk, library
 from redraft.keyspace.bulk import MORE_OF_IT, RECEIPTS, Bulk, Recipe
 from redraft.keyspace.ownership import STALE
-from redraft.levels import BULKS, PORTIONS
+from redraft.levels import BULKS, CHECKPOINTS, PORTIONS
 from redraft.node.move_pace import FULL_HASTE, MovePace
 from redraft.node.move_parts import Copy, parts
 from redraft.node.slot_map import SlotMap, place_of
@@ -305,6 +305,7 @@ class Carrier:
         if answer.startswith(b"-" + STALE.encode()):
             self._count_as_wait()
         self._on_time_answer(self._said_ms, answer)
+        yield from self._share_generations()
         keyspace = self._keyspace
         keyspace.observe(self)
         keyspace.receipts.on_change = self._on_receipt
@@ -315,6 +316,14 @@ class Carrier:
         finally:
             keyspace.stop_observing(self)
             keyspace.receipts.on_change = None
+
+    def _share_generations(self) -> Steps:
+        """Have a destination without slots take the generations of the source, unless those are any new shard's."""
+        table, generations = self._node.config.table, self._keyspace.generations
+        is_split = not table.shards[self._move.to].slots
+        if is_split and table.level >= CHECKPOINTS and generations != [*range(len(generations))]:
+            answer = yield Said(self._move.to, [b"REDRAFT", b"GENERATIONS", *(b"%d" % each for each in generations)])
+            expect(answer)
 
     def _copy_all(self) -> Steps:
         progress = self.progress

@@ -15,6 +15,7 @@ from redraft.ids import CONFIG_GROUP, GroupId
 from redraft.node.blocking import FOLLOW_MS, Taker
 from redraft.node.hanging_up import tells_of_lost_leader
 from redraft.node.session import Session
+from redraft.node.slot_map import place_of
 from redraft.node.unproposed import begin_again
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import EntryKind, SnapshotMeta
@@ -25,6 +26,7 @@ from redraft.shard.shard import Outcome, Shard
 
 if TYPE_CHECKING:
     from redraft.clock import Clock
+    from redraft.cluster.config_group import ConfigGroup
     from redraft.ids import Index, NodeId
     from redraft.node.blocking import Blocking
     from redraft.node.clocks import Clocks
@@ -79,12 +81,19 @@ class Repairs(Protocol):
     is_under_way: bool
 
 
+class Side(Protocol):
+    """What this module needs from the node's side of another shard."""
+
+    flusher: Flusher
+
+
 class Host(Protocol):
     """What this module needs from the node."""
 
     blocking: Blocking
     clock: Clock
     clocks: Clocks
+    config: ConfigGroup
     desk: Desk
     evictor: Evictor
     flusher: Flusher
@@ -111,6 +120,9 @@ class Host(Protocol):
 
     @property
     def log_repair(self) -> Repairs: ...
+
+    @property
+    def sides(self) -> Sequence[Side]: ...
 
     def follow_slots(self) -> None: ...
 
@@ -202,6 +214,8 @@ class Replica:
                 self._applied_ms = node.steady_ms
                 outcomes = shard.apply_committed(ready)
                 if shard.keyspace.ownership is not self._ownership or shard.applied.conf is not self._conf:
+                    if self._ownership is not None and not self._ownership.slots:
+                        self._look_whether_split_off()
                     self._follow_slots()
                 self.deliver(outcomes)
                 node.membership.step()
@@ -227,6 +241,16 @@ class Replica:
         """Have the map of slots follow this replica: it goes by the replica's slots only while that is a member."""
         self._ownership, self._conf = self._shard.keyspace.ownership, self._shard.applied.conf
         self._node.follow_slots()
+
+    def _look_whether_split_off(self) -> None:
+        """The shard had no slots. If a move has given it some, tell the flusher where they come from."""
+        node, ownership = self._node, self._shard.keyspace.ownership
+        table = node.config.table
+        for move in (*table.moves.values(), *(each.move for each in reversed(table.ended))):
+            if ownership is not None and (move.to, move.slots) == (self._shard.group, ownership.slots):
+                if place_of(move.source) < len(node.sides):
+                    node.flusher.on_split_off(node.sides[place_of(move.source)].flusher)
+                return
 
     def _is_late(self) -> bool:
         """Whether the tick has lasted long, and what earlier leaders have committed is still to be applied: a node that

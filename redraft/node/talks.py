@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("redraft.cluster")
 
-MOST_UNANSWERED = 4
+MOST_UNANSWERED = 6
 """The most internal commands that may be unanswered while the next one is sent."""
 
 

@@ -21,11 +21,12 @@ from msgspec import structs
 from redraft.errors import DamagedDataError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
 from redraft.keyspace.keyspace import Keyspace
-from redraft.node.flusher import ImageDigest, ImageWriter
+from redraft.node.flusher import ImageDigest, ImageWriter, ShardStorage
 from redraft.raft.messages import OUTSIDE, ConfState, SnapshotMeta
 from redraft.server.garbage import none_collected
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.storage import image as images
+from redraft.storage.checkpoint_writer import CheckpointWriter
 from redraft.storage.directory import DataDirectory, NodeIdentity, make_directory, sync_directory, write_file
 from redraft.storage.image import Image
 from redraft.storage.image_records import FORMAT, FORMAT_WITHOUT_SLOTS, ImageMeta
@@ -58,12 +59,23 @@ class DiskShardStorage:
         """Begin to write a flush."""
         return _PointWriter(self, self.image.writer())
 
-    def new_image(self) -> ImageWriter:
-        """Begin to write an image that takes the place of this one, which is damaged, when it is finished."""
+    def new_image(self, source: ShardStorage | None = None) -> ImageWriter:
+        """Begin to write an image that takes the place of this one when it is finished. It begins empty, or as a
+        checkpoint of the image of `source`. Raises StorageError, and DamagedDataError if that is damaged."""
+        directory = self._remove_new_image()
+        if source is None:
+            image = Image(directory)
+            return _NewImageWriter(self, image, image.writer())
+        assert isinstance(source, DiskShardStorage)
+        source.copy_to(directory)
+        image = Image(directory)
+        return _NewImageWriter(self, image, CheckpointWriter(image))
+
+    def _remove_new_image(self) -> Path:
+        """Remove what a process has left of a new image that it did not finish; return its place."""
         directory = self.image.path.with_name(NEW_IMAGE)
-        with translated(f"making the image {self.image.path} anew"):
-            shutil.rmtree(directory, ignore_errors=True)
-        return _NewImageWriter(self, Image(directory))
+        shutil.rmtree(directory, ignore_errors=True)
+        return directory
 
     def compact_log(self, index: Index) -> None:
         """Let go of the log up to and including `index`."""
@@ -201,16 +213,19 @@ class DiskShardStorage:
         """
         self._store.sync()
         writer.finish(_meta_of(point))
+        self._remove_new_image()
         generations = point.keyspace.image_generations()
         self.image.drop_generations(sorted(self._generations - generations))
         self._generations = generations
 
     def finish_new(self, new: Image, writer: images.ImageWriter, point: FlushPoint) -> None:
-        """Make a new image durable, read it, and have it take the place of the damaged one. In any thread. From the
+        """Make a new image durable, read it, and have it take the place of the old one. In any thread. From the
         moment that the marker is durable, a start that finds it does what is left of this."""
         self._store.sync()
-        writer.finish(_meta_of(point))
-        new.close()
+        try:
+            writer.finish(_meta_of(point))
+        finally:
+            new.close()
         applied = point.applied
         meta = SnapshotMeta(applied.index, applied.term, applied.conf)
         _check_snapshot(new.path, meta, rests=True)
@@ -380,23 +395,24 @@ def complete_install(image: Path, store: LogStore, group: GroupId, *, is_whole: 
 
 
 class _NewImageWriter:
-    """Writes a new image that will take the place of a damaged one."""
+    """Writes a new image that will take the place of the shard's present one."""
 
-    def __init__(self, storage: DiskShardStorage, image: Image) -> None:
+    def __init__(self, storage: DiskShardStorage, image: Image, writer: images.ImageWriter) -> None:
         self._storage = storage
         self._image = image
-        self._writer = writer = image.writer()
+        self._writer = writer
         self.put = writer.put
         self.put_all = writer.put_all
         self.put_pieces = writer.put_pieces
         self.delete = writer.delete
 
     def finish(self, point: FlushPoint) -> None:
-        """Make the new image durable, and replace the damaged one with it."""
+        """Make the new image durable, and replace the old one with it."""
         self._storage.finish_new(self._image, self._writer, point)
 
     def abort(self) -> None:
         """Discard the unfinished image."""
+        self._writer.abort()
         self._image.close()
         shutil.rmtree(self._image.path, ignore_errors=True)
 

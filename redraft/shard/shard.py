@@ -455,8 +455,7 @@ class Shard:
         if self.flush is not None:
             self.keyspace.end_flush()
             self.flush = None
-        for database in self.keyspace.parts():
-            database.dirty_all()
+        self.keyspace.dirty_all()
 
     def end_flush(self, point: FlushPoint) -> None:
         """The image of `point` is durable."""

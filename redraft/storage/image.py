@@ -229,8 +229,13 @@ class Image:
 
     def writer(self) -> ImageWriter:
         """Begin the files of a flush. One at a time. Raises StorageError."""
+        return ImageWriter(self)
+
+    def hold(self) -> tuple[Rdict, _Use]:
+        """The database, which stays open for writing until the use is ended. Raises StorageError."""
         self.open_for_writing()
-        return ImageWriter(self, self._use())
+        use = self._use()
+        return self._db, use
 
     def new_file(self, name: str) -> SstFileWriter:
         """Begin a sorted file in the image's directory. Raises StorageError."""
@@ -297,9 +302,9 @@ class Image:
 class ImageWriter:
     """The files of a flush in the making: keys come in strictly ascending order."""
 
-    def __init__(self, image: Image, use: _Use) -> None:
+    def __init__(self, image: Image) -> None:
         self._image = image
-        self._use = use
+        self._db, self._use = image.hold()
         self._writer = image.new_file(NEW_FILE)
         self._parts: SstFileWriter | None = None
         """The file of parts, once there is one."""
@@ -309,6 +314,9 @@ class ImageWriter:
         """Set a record. Raises StorageError."""
         if key in self._split:
             self._forget_parts(key, 0)
+        self._set(key, value)
+
+    def _set(self, key: bytes, value: bytes) -> None:
         try:
             self._writer[key] = value
         except Exception:
@@ -347,8 +355,7 @@ class ImageWriter:
         count += 1
         self._forget_parts(key, count)
         self._split[key] = count
-        with self._told():
-            self._writer[key] = SPLIT.pack(SPLIT_TAG, count)
+        self._set(key, SPLIT.pack(SPLIT_TAG, count))
 
     def _put_part(self, key: bytes, value: bytes) -> None:
         if self._parts is None:

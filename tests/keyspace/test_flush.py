@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from redraft.keyspace import flush as flushes
 from redraft.keyspace.flush import CROWDED_KEYS, HANDFUL, RUN_KEYS
 from redraft.keyspace.image_keys import key_of, slot_of
 from redraft.keyspace.keyspace import Keyspace
@@ -379,3 +380,60 @@ def test_the_image_is_the_keyspace_as_of_the_moment_a_flush_began(
     life.live(2000)
     assert life.flushes > 20
     assert life.restarts > 0
+
+
+@pytest.mark.parametrize("seed", range(tries(12)))
+def test_slots_that_are_dirty_as_a_whole_are_written_as_they_were_whatever_changes_during_the_walk(
+    image: Any, contents: Contents, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    monkeypatch.setattr(flushes, "RUN_KEYS", 16)
+    rng, keyspace = random.Random(seed), Keyspace(1)
+    database = keyspace.databases[0]
+    names = [b"%d" % number for number in range(500)] + [b"{tag}%d" % number for number in range(200)]
+    names.sort(key=key_slot)
+
+    def change() -> None:
+        key, value, first = rng.choice(names), rng.randbytes(4), rng.randrange(len(names))
+        near = names[first : first + 40]
+        match rng.randrange(7):
+            case 0:
+                database.put(key, bytearray(value))
+            case 1:
+                database.replace_all([key, rng.choice(names)], [value, value])
+            case 2:
+                database.delete(key)
+            case 3 if database.peek(key) is not None:
+                database.set_deadline(key, rng.randrange(1, 100))
+            case 4:
+                database.delete_first(key_slot(key) << 32, 1 << 46, 30)
+            case 5 if new := [each for each in near if database.peek(each) is None]:
+                database.bring_strings(new, [value] * len(new))
+            case 6:
+                database.bring_strings(near, [value] * len(near))
+
+    for _ in range(6):
+        for _ in range(30):
+            change()
+        before, meta = contents(keyspace), keyspace.meta()
+        flush = keyspace.begin_flush(image)
+        change()
+        while not flush.step(1):
+            change()
+            for part in flush.parts:
+                part.check()
+        image.finish()
+        assert contents(Keyspace.load(meta, image.items())) == before
+        keyspace.check()
+
+
+def test_keys_that_a_move_brings_are_neither_listed_for_the_flush_nor_looked_at_in_one_step(image: Any) -> None:
+    keyspace = Keyspace(1)
+    keys = [b"%d" % number for number in range(8 * RUN_KEYS)]
+    keyspace.databases[0].bring_strings(keys, keys)
+    assert keyspace.dirty_keys() == 0
+    flush, most = keyspace.begin_flush(image), 0
+    waiting = 0
+    while not flush.step(1):
+        most, waiting = max(most, flush.remaining() - waiting), flush.remaining()
+    assert len(image.file) == len(keys)
+    assert 0 < most < 2 * RUN_KEYS

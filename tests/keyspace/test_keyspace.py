@@ -272,3 +272,17 @@ def test_statistics_count_keys_deadlines_and_dirty_keys_of_all_databases() -> No
     assert {name: statistics[name] for name in ("keys", "expires", "dirty_keys", "graveyard")} == {
         "keys": 2, "expires": 1, "dirty_keys": 3, "graveyard": 0,
     }  # fmt: skip
+
+
+def test_an_empty_keyspace_takes_the_generations_of_another_but_none_that_it_has_dropped() -> None:
+    keyspace = Keyspace(3)
+    keyspace.take_generations([1, 0, 7, 8])
+    assert keyspace.generations == [1, 0, 7]
+    keyspace.take_generations([2, 9, 5])
+    assert keyspace.generations == [1, 9, 7]
+    keyspace.database(2).put(b"key", b"")
+    keyspace.take_generations([20, 21, 22])
+    assert keyspace.generations == [1, 9, 7]
+    keyspace.flush_all()
+    assert keyspace.generations == [1, 9, 10]
+    keyspace.check()

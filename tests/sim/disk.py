@@ -275,9 +275,14 @@ class SimShardStorage:
         assert not self._damage_is_found, "a flush enters an image that was found damaged"
         return SimImageWriter(self, self._disk, self._group, is_new=False)
 
-    def new_image(self) -> SimImageWriter:
-        """Begin to write an image of all keys, which takes the place of the one that is there."""
-        return SimImageWriter(self, self._disk, self._group, is_new=True)
+    def new_image(self, source: object = None) -> SimImageWriter:
+        """Begin to write an image of all keys, which takes the place of the one that is there. A checkpoint of `source`
+        adds nothing to its records, but it has the damage of that image."""
+        writer = SimImageWriter(self, self._disk, self._group, is_new=True)
+        if isinstance(source, SimShardStorage):
+            source.verify(for_flush=True)
+            writer.has_damage = source.is_damaged
+        return writer
 
     def digest(self) -> Callable[[], ImageDigest]:
         """DEBUG DIGEST is not simulated."""
@@ -354,6 +359,8 @@ class SimImageWriter(RecordWriter):
         self._changes: dict[bytes, bytes | None] = {}
         self._last = b""
         self._aborted = False
+        self.has_damage = False
+        """Whether it began as a checkpoint of a damaged image."""
 
     def put(self, key: bytes, value: bytes) -> None:
         self._add(key, value)
@@ -372,6 +379,8 @@ class SimImageWriter(RecordWriter):
         disk.sync()
         if self._aborted or disk.images[self._group] is not self._image:
             raise StorageError("the file of a flush that was broken off")
+        if self.has_damage:
+            raise DamagedDataError("a block of the simulated checkpoint has a wrong checksum")
         named = point.keyspace.prefixes()
         before = {} if self._is_new else self._image.records
         records = {key: value for key, value in before.items() if key[:4] in named}

@@ -70,6 +70,15 @@ OF_MOVES = (
     Mutation("behind-counts-as-ahead", "a change of a key that was copied already is left to the copy", (
         ("node/move_parts.py", "next_place < PLACES and place_of(key) >= next_place", "next_place < PLACES"),
     ), shards=3, only="move"),
+    Mutation("brought-keys-are-clean", "no flush writes the strings that a move has brought", (
+        ("keyspace/database.py", "        self._dirty_between(min(counts), max(counts))\n", ""),
+    ), shards=3, only="move"),
+    Mutation("walk-of-now", "a flush writes keys that a move has brought as they are, not as they were at its index", (
+        ("keyspace/flush.py", "elif self._slots and key not in self.saved and", "elif False and"),
+    ), shards=3, only="move"),
+    Mutation("checkpoint-of-changes", "the image that begins as a checkpoint is given the changed keys only", (
+        ("node/flusher.py", "        self._shard.keyspace.dirty_all()\n", ""),
+    ), shards=2, only="move new_shard flush"),
     Mutation("any-epoch-will-do", "a leader trusts a node that routes by an old epoch of the shard", (
         ("node/guests.py", " and not closed and request.epoch >= ownership.epoch:", " and not closed:"),
     ), shards=3, only="move"),

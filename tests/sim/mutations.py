@@ -152,7 +152,7 @@ MUTATIONS = (
          " self.keyspace.meta())"),
     )),
     Mutation("flush-of-now", "a flush writes keys as they are, not as they were at its index", (
-        ("keyspace/flush.py", "self.saved[key] = self._as_of_now(key)", "pass"),
+        ("keyspace/flush.py", "            if key not in self.saved:", "            if False:"),
         ("keyspace/flush.py", "            if key not in saved:", "            if False:"),
     )),
     Mutation("flush-without-sets", "what a run of SETs left is not written by a flush", (

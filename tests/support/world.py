@@ -69,7 +69,7 @@ class DictStorage:
     def writer(self) -> DictWriter:
         return DictWriter(self)
 
-    def new_image(self) -> DictWriter:
+    def new_image(self, source: object = None) -> DictWriter:
         return DictWriter(self, is_new=True)
 
     def compact_log(self, index: Index) -> None:
