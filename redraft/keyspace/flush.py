@@ -98,6 +98,7 @@ class DatabaseFlush:
         "_has_slots",
         "_slots",
         "_walked_to",
+        "keys",
         "prefix",
         "saved",
         "strings",
@@ -117,6 +118,8 @@ class DatabaseFlush:
         self._walked_to = 0
         """The place where the walk goes on."""
         self._changed_ahead: list[bytes] = []
+        self.keys = len(self)
+        """Keys to write, as far as they are known."""
         database.dirty_slots = 0
         database.dirty = set()
         database.dirty_strings = {}
@@ -202,7 +205,9 @@ class DatabaseFlush:
                 run = dict.fromkeys(found + self._changed_ahead)
                 self._changed_ahead = []
                 self._deal_out([key for key in run if key not in self.waiting and key not in self.strings], by_slot)
+                self.keys -= len(self.waiting)
                 self.waiting.update(run)
+                self.keys += len(self.waiting)
                 yield min(last, self._walked_to >> CRC_BITS) if self._has_slots else 0
         self._slots = 0
 
@@ -324,14 +329,12 @@ class Flush:
     Databases are written in the order of what their keys begin with in the image.
     """
 
-    __slots__ = ("_work", "keys", "parts")
+    __slots__ = ("_work", "parts")
 
     def __init__(self, databases: list[Database], writer: RecordWriter, *, has_slots: bool) -> None:
         dirty = [each for each in databases if each.dirty or each.dirty_strings or each.dirty_slots]
         parts = [DatabaseFlush(database, has_slots=has_slots) for database in dirty]
         self.parts = sorted(parts, key=lambda part: part.prefix)
-        self.keys = self.remaining()
-        """Keys to write, in all."""
         self._work = chain.from_iterable(part.work(writer) for part in self.parts)
 
     def step(self, units: int) -> bool:
@@ -342,6 +345,11 @@ class Flush:
                 return False
         return True
 
+    @property
+    def keys(self) -> int:
+        """Keys to write, in all; it grows while dirty slots are walked through."""
+        return sum(part.keys for part in self.parts)
+
     def remaining(self) -> int:
-        """Keys still to be written."""
+        """How many of `keys` are still to be written."""
         return sum(map(len, self.parts))

@@ -30,6 +30,7 @@ from binascii import crc_hqx
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from heapq import nlargest
 from itertools import compress, repeat
 from operator import add
 from zlib import crc32
@@ -194,7 +195,8 @@ class KeyPlaces:
         lists = list(map(self._lists.__getitem__, numbers))
         deque(map(list.append, lists, keys), maxlen=0)
         if max(map(len, lists), default=0) > CROWDED_KEYS:
-            for number in dict.fromkeys(numbers):
+            # The longest first, and few at a time: lists that grow evenly are all crowded at the same moment.
+            for number in nlargest(1 + len(keys) // CROWDED_KEYS, {*numbers}, lambda each: len(self._lists[each])):
                 if len(self._lists[number]) > CROWDED_KEYS:
                     self._divide(number)
 

@@ -131,7 +131,7 @@ class Keyspace:
         self.at_hand = AtHand()
         """Keys that the log is about to bring, and that this node has in another shard. This is not replicated."""
         self.brought_bytes = 0
-        """The bulks that a move which is not over has brought since the last flush began. They make no flush due."""
+        """Bytes that a move which is not over has brought since the last flush began. They make no flush due."""
         self.waiters = Waiters()
         self.observers: list[Observer] = []
         """Who is called before each change (see `observe`)."""

@@ -16,7 +16,8 @@ place of the damaged one. If that is damaged as well, the disk is of no use: the
 The keys that a move brings make no flush due before that move is over: the log has them, and a start reads them from
 there about as fast as from an image. After a split, the new shard's first flush does not write them either. It begins
 with a checkpoint of the source's image on this node, drops the ranges of other slots, and writes only what differs
-(`storage.checkpoint_writer`); that takes the image's place as a new one does. Each replica decides this by itself.
+(`storage.checkpoint_writer`); that takes the image's place as a new one does. Each replica decides this by itself. If
+the shared files turn out to be damaged, both images are made anew.
 
 A flush holds its image's files open, and takes a slice of each tick. So only `MOST_FLUSHES` shards of a node flush at a
 time, and the others wait in a queue.
@@ -192,8 +193,9 @@ class Flusher:
         self._is_new = False
         """Whether the flush under way makes a new image for a damaged one."""
         self._next_source: Flusher | None = None
+        """The shard that this one was split off, if the next flush is to begin with a checkpoint of its image."""
         self._source: Flusher | None = None
-        """The shard with a checkpoint of whose image the next flush begins, and the one under way has begun."""
+        """The same for the flush under way."""
 
     def on_split_off(self, source: Flusher) -> None:
         """The shard has got all its keys from another shard of this node. If they are so many that a flush is due, that

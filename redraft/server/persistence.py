@@ -7,7 +7,7 @@ choice follows a running mean of what fsyncs take, with hysteresis: over `SLOW_N
 `FAST_NS` back; a node that does not lead is more patient.
 
 The data of large entries have an fsync of their own (`storage.sideloaded`), which is always awaited inline. So they are
-sideloaded only where fsyncs are fast enough for a node that does not lead.
+sideloaded only where fsyncs are fast enough for a node that does not lead, and that one holds no tick up for long.
 
 `appendfsync everysec` and `no` acknowledge what only the operating system holds: a crash of the process loses
 nothing, a power cut loses up to a second, or whatever the system had not written. A term and a vote are fsynced before
@@ -37,6 +37,8 @@ SLOW_NS = 2_000_000
 PATIENT_FACTOR = 4
 """Both limits are so many times longer at a node that does not lead: what comes in meanwhile is mostly its leader's
 next entries, which then share a log write; the way through the thread costs another wake-up and another tick."""
+SLOW_WRITE_NS = 20_000_000
+"""While writes take longer than this on average, no entry is sideloaded."""
 MEAN_WEIGHT = 1 / 16
 """The weight of the newest fsync in the running mean."""
 SYNC_SECONDS = 1.0
@@ -50,6 +52,7 @@ class Persistence:
         self._store = store
         self._settings = settings
         self.mean_ns = 0.0
+        self._mean_write_ns = 0.0
         self.threaded = False
         """Whether fsyncs run in the thread for now."""
         self.fsyncs = 0
@@ -75,7 +78,10 @@ class Persistence:
             limit_ns = (FAST_NS if self.threaded else SLOW_NS) * (PATIENT_FACTOR if patient else 1)
             self.threaded = self.mean_ns > limit_ns
         updates = [GroupUpdate(group, ready.hard_state, ready.entries) for group, _, ready in persists]
-        self._store.write(updates, may_wait=needs_fsync and self.mean_ns <= SLOW_NS * PATIENT_FACTOR)
+        is_fast = self.mean_ns <= SLOW_NS * PATIENT_FACTOR and self._mean_write_ns <= SLOW_WRITE_NS
+        started_ns = time.monotonic_ns()
+        self._store.write(updates, may_wait=needs_fsync and is_fast)
+        self._mean_write_ns += (time.monotonic_ns() - started_ns - self._mean_write_ns) * MEAN_WEIGHT
         self._unsynced = True
         if not needs_fsync:
             return True

@@ -39,6 +39,9 @@ REST_EVERY = 500
 REST_SECONDS = 0.001
 """After `REST_EVERY` records a thread sleeps so long, or the node's own thread would wait 5 ms for the interpreter."""
 
+UNFINISHED_CHECKPOINT = f"{NEW_IMAGE}.tmp"
+"""Where RocksDB puts a checkpoint together before it is the new image."""
+
 _decode_point = msgspec.msgpack.Decoder(FlushPoint).decode
 
 
@@ -63,18 +66,24 @@ class DiskShardStorage:
         """Begin to write an image that takes the place of this one when it is finished. It begins empty, or as a
         checkpoint of the image of `source`. Raises StorageError, and DamagedDataError if that is damaged."""
         directory = self._remove_new_image()
-        if source is None:
+        if not isinstance(source, DiskShardStorage) or not self._may_link(source):
             image = Image(directory)
             return _NewImageWriter(self, image, image.writer())
-        assert isinstance(source, DiskShardStorage)
         source.copy_to(directory)
         image = Image(directory)
         return _NewImageWriter(self, image, CheckpointWriter(image))
 
+    def _may_link(self, other: DiskShardStorage) -> bool:
+        """Whether another image is on the same file system. Else a checkpoint would copy all of it, in one call."""
+        self.image.make_place()
+        with translated(f"looking at the image {other.image.path}"):
+            return other.image.path.stat().st_dev == self.image.path.parent.stat().st_dev
+
     def _remove_new_image(self) -> Path:
         """Remove what a process has left of a new image that it did not finish; return its place."""
         directory = self.image.path.with_name(NEW_IMAGE)
-        shutil.rmtree(directory, ignore_errors=True)
+        for each in (directory, directory.with_name(UNFINISHED_CHECKPOINT)):
+            shutil.rmtree(each, ignore_errors=True)
         return directory
 
     def compact_log(self, index: Index) -> None:
@@ -388,7 +397,7 @@ def complete_install(image: Path, store: LogStore, group: GroupId, *, is_whole: 
     if marker.exists():
         with translated(f"removing the image {image}"):
             _restore_log(image, store, group, msgspec.msgpack.decode(marker.read_bytes(), type=SnapshotMeta))
-            for name in (image.name, "incoming", "aside", NEW_IMAGE):
+            for name in (image.name, "incoming", "aside", NEW_IMAGE, UNFINISHED_CHECKPOINT):
                 shutil.rmtree(image.with_name(name), ignore_errors=True)
             marker.unlink()
             sync_directory(image.parent)

@@ -17,7 +17,7 @@ from rocksdict import RdictIter
 
 from redraft.errors import DamagedDataError
 from redraft.storage.image import Image, ImageWriter
-from redraft.storage.image_records import FIRST_PART, META_KEY, ImageMeta, part_key
+from redraft.storage.image_records import FIRST_PART, META_KEY, SPLIT_MARK, ImageMeta, part_key
 from redraft.storage.rocks import translate
 
 FEW_KEYS = 32
@@ -35,10 +35,11 @@ class CheckpointWriter(ImageWriter):
         super().__init__(checkpoint)
         self._split = {}
         self._dropped: list[tuple[bytes, bytes]] = []
+        """The ranges that `finish` deletes."""
         self._damage = ""
         with self._told():
             self._found: RdictIter | None = self._db.iter()
-            """Stands at the first record behind the last one that was set; None after damage, and at the end."""
+            """Stands at the first record behind the last one that was set; None after damage, `finish` or `abort`."""
             self._found.seek_to_first()
 
     def put_all(self, keys: list[bytes], values: list[bytes]) -> None:
@@ -57,7 +58,7 @@ class CheckpointWriter(ImageWriter):
             if self._drop_up_to(found, key):
                 is_same = found.value() == value
                 found.next()
-                if is_same:
+                if is_same and value[:1] != SPLIT_MARK:  # else parts might come with an empty file of records
                     return
         except Exception as error:  # noqa: BLE001 - rocksdict raises nothing narrower; all of it is raised again
             self._fail(error)
@@ -88,7 +89,6 @@ class CheckpointWriter(ImageWriter):
         """Drop the records from one key up to but not including another, if there are any, and go on behind them."""
         found.seek(first)
         if found.valid() and found.key() < end:
-            self._db.delete_range(first, end)
             self._dropped.append((first, end))
             found.seek(end)
         found.status()
@@ -110,12 +110,18 @@ class CheckpointWriter(ImageWriter):
         self._found = None  # it would keep the files that the compaction replaces
         if self._damage:
             raise DamagedDataError(self._damage)
-        dropped = self._dropped
         with self._told():
-            self._db.flush()
-            for first, end in dropped if len(dropped) <= FEW_RANGES else [(dropped[0][0], dropped[-1][1])]:
-                self._db.compact_range(first, end)
+            # One at a time: a file with the tombstones of two ranges would overlap all files that lie between them.
+            for ranges in [[each] for each in self._dropped] if len(self._dropped) <= FEW_RANGES else [self._dropped]:
+                self._delete(ranges)
         super().finish(meta)
+
+    def _delete(self, ranges: list[tuple[bytes, bytes]]) -> None:
+        """Delete ranges, which are in order, and give their room back."""
+        for first, end in ranges:
+            self._db.delete_range(first, end)
+        self._db.flush()
+        self._db.compact_range(ranges[0][0], ranges[-1][1])
 
     def _drop_rest(self, found: RdictIter) -> None:
         """Drop the records behind the last one, and all parts but those of the split records that were set."""

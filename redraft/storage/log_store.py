@@ -320,15 +320,18 @@ class LogStore:
                 own.on_added(entries)
 
     def _sideload(self, updates: Sequence[GroupUpdate]) -> Pointers:
-        """Make the data of large entries durable. Raises StorageError; then nothing is accepted any more."""
-        large = [
-            (group, each) for group, _, entries in updates for each in entries if len(each.data) > SIDELOADED_BYTES
-        ]
-        if not large or not self.may_sideload or self.is_aside:
-            return {}
+        """Make the data of one group's large entries durable: with those of several, a tick would have an fsync for
+        each. Raises StorageError; then nothing is accepted any more."""
+        for group, _, entries in updates:
+            large = [each for each in entries if len(each.data) > SIDELOADED_BYTES]
+            if large and self.may_sideload and not self.is_aside:
+                return self._add_sideloaded(group, large)
+        return {}
+
+    def _add_sideloaded(self, group: GroupId, entries: list[Entry]) -> Pointers:
         self.open_for_writing()
         try:
-            return self._sideloaded.add(large)
+            return self._sideloaded.add(group, entries)
         except OSError as error:
             self._fail("writing the log", error)
 
@@ -597,7 +600,6 @@ class LogStore:
     def _close_files(self, doing: str) -> None:
         assert self._synced is not None
         close_database(self._db, doing)
-        self._sideloaded.close()
         self._synced.close()
 
 

@@ -5,9 +5,10 @@ of half a megabyte that is a third of all that a replica does. So such data are 
 once, and the entry's record holds a *pointer* to them: file, offset, length and CRC-32 (`log_records`).
 
 The data are durable before the record is written. So a record whose data are missing or wrong is damaged, and never a
-torn tail. What a power cut leaves of data without a record is never read: each process begins a file of its own.
+torn tail. What a power cut leaves of data without a record is never read: each process begins files of its own.
 
-A file is removed when the log has let go of all its entries, and that is durable (`log_store`).
+A file has entries of one group, or those of a quiet group would keep the files of a busy one. It is removed when the
+log has let go of them all, and that is durable (`log_store`).
 """
 
 from __future__ import annotations
@@ -15,9 +16,7 @@ from __future__ import annotations
 import os
 import struct
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO
 
 from redraft.errors import DamagedDataError
 from redraft.ids import GroupId, Index
@@ -66,61 +65,55 @@ class SideloadedFiles:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._needed: dict[int, dict[GroupId, Index]] = {number: {} for number in numbers_in(directory)}
-        """For each file, the last entry of each group that has data in it."""
-        self.last_number = max(self._needed, default=0)
-        self._file: BinaryIO | None = None
-        """The file of `last_number`, while it takes more."""
+        self._unneeded = set(numbers_in(directory))
+        self.last_number = max(self._unneeded, default=0)
+        self._last_entries: dict[GroupId, dict[int, Index]] = {}
+        """For each group, its files by number, each with the last entry that has data in it."""
+        self._open: dict[GroupId, int] = {}
+        """For each group, the number of the file that takes more."""
 
-    def add(self, entries: Sequence[tuple[GroupId, Entry]]) -> dict[tuple[GroupId, Index], bytes]:
-        """Write the data of entries, durably, and return their pointers. Raises OSError."""
-        if self._file is None:
-            self.last_number += 1
-            self._file = path_of(self._directory, self.last_number).open("xb")
-            self._needed[self.last_number] = {}
+    def add(self, group: GroupId, entries: Sequence[Entry]) -> dict[tuple[GroupId, Index], bytes]:
+        """Write the data of a group's entries, durably, and return their pointers. Raises OSError."""
+        is_new, pointers = group not in self._open, {}
+        if is_new:
+            self.last_number = self._open[group] = self.last_number + 1
+        number = self._open[group]
+        with path_of(self._directory, number).open("ab") as file:
+            for entry in entries:
+                pointer = _POINTER.pack(number, file.tell(), len(entry.data), crc_of(entry.data))
+                file.write(entry.data)
+                self.note(group, entry.index, pointer)
+                pointers[group, entry.index] = pointer
+            file.flush()
+            os.fdatasync(file.fileno())
+            if file.tell() >= FILE_BYTES:
+                del self._open[group]
+                # Hardly anybody reads it again, and the kernel fills freed pages in half the time of new ones.
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        if is_new:
             sync_directory(self._directory)
-        file, pointers = self._file, {}
-        for group, entry in entries:
-            pointer = _POINTER.pack(self.last_number, file.tell(), len(entry.data), crc_of(entry.data))
-            file.write(entry.data)
-            self.note(group, entry.index, pointer)
-            pointers[group, entry.index] = pointer
-        file.flush()
-        os.fdatasync(file.fileno())
-        if file.tell() >= FILE_BYTES:
-            # Hardly anybody reads it again, and the kernel fills pages that it has freed in half the time of new ones.
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-            self.close()
         return pointers
 
     def note(self, group: GroupId, index: Index, pointer: bytes) -> None:
         """An entry needs the file that its pointer names."""
-        needed = self._needed[_POINTER.unpack(pointer)[0]]
-        needed[group] = max(index, needed.get(group, index))
+        number, files = _POINTER.unpack(pointer)[0], self._last_entries.setdefault(group, {})
+        files[number] = max(index, files.get(number, index))
+        self._unneeded.discard(number)
 
     def let_go(self, group: GroupId, end: int) -> None:
         """A group's log has no entry up to and including `end` any more."""
-        for needed in self._needed.values():
-            if group in needed and needed[group] <= end:
-                del needed[group]
+        files = self._last_entries.get(group, {})
+        for number in [number for number, last in files.items() if last <= end]:
+            del files[number]
+            self._unneeded.add(number)
+            if self._open.get(group) == number:
+                del self._open[group]
 
     def take_unneeded(self) -> list[Path]:
         """The files that no entry needs. The caller removes them."""
-        if self._file is not None and not self._needed[self.last_number]:
-            self.close()
-        numbers = [number for number, needed in self._needed.items() if not needed]
-        for number in numbers:
-            del self._needed[number]
+        numbers, self._unneeded = self._unneeded, set()
         return [path_of(self._directory, number) for number in numbers]
 
     def forget_all(self) -> None:
         """The files belong to a damaged store, and go with it. Their numbers are not used again."""
-        self.close()
-        self._needed.clear()
-
-    def close(self) -> None:
-        """Close the file that is written."""
-        file, self._file = self._file, None
-        if file is not None:
-            with suppress(OSError):  # it tries again what `add` has failed to write; all else is durable
-                file.close()
+        self._unneeded, self._last_entries, self._open = set(), {}, {}

@@ -435,5 +435,6 @@ def test_keys_that_a_move_brings_are_neither_listed_for_the_flush_nor_looked_at_
     waiting = 0
     while not flush.step(1):
         most, waiting = max(most, flush.remaining() - waiting), flush.remaining()
-    assert len(image.file) == len(keys)
+        assert 0 <= waiting <= flush.keys
+    assert len(image.file) == len(keys) == flush.keys
     assert 0 < most < 2 * RUN_KEYS

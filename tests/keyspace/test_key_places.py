@@ -154,3 +154,14 @@ def test_a_list_that_is_in_order_is_looked_through_again_only_after_a_deletion()
     keys.remove(b"7")
     places.discard(len(keys))
     assert found() == keys
+
+
+def test_lists_that_are_crowded_at_the_same_moment_are_divided_one_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("redraft.keyspace.key_places.CROWDED_KEYS", 100)
+    places = KeyPlaces(list)
+    places.prepare(0)
+    for number in range(130):
+        before = places.count_lists()
+        places.add_all([b"{%d}%d" % (tag, number) for tag in range(20)])
+        assert number < 100 or places.count_lists() - before <= 1024
+    assert places.count_lists() == 4096 + 20 * 1024

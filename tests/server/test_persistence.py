@@ -18,6 +18,7 @@ from redraft.raft.messages import ConfState, SnapshotMeta, Vote, VoteReply
 from redraft.server.persistence import Persistence
 from redraft.settings import Settings
 from redraft.storage.log_store import LogStore
+from redraft.storage.sideloaded import SIDELOADED_BYTES, numbers_in
 
 ONE, TWO, THREE = map(NodeId, (1, 2, 3))
 
@@ -104,3 +105,26 @@ def test_everysec_syncs_a_second_after_a_write_although_the_node_sleeps_again(tm
         trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
     member.store.close()
     assert (synced_at, persistence.fsyncs) == ([11], 1)
+
+
+@pytest.mark.parametrize(
+    ("appendfsync", "fsync_us", "write_ms", "files"),
+    [("always", 0, 0, [1]), ("everysec", 0, 0, []), ("always", 50_000, 0, []), ("always", 0, 1000, [])],
+)
+def test_a_large_entry_is_sideloaded_only_where_its_own_fsync_holds_the_node_up_little(
+    tmp_path: Path, appendfsync: str, fsync_us: int, write_ms: int, files: list[int]
+) -> None:
+    member = Member(tmp_path, appendfsync)
+    member.raft.campaign()
+    member.fsyncs_of_a_ready()
+    member.raft.step(VoteReply(TWO, ONE, member.raft.term, granted=True))
+    with mock.patch("redraft.server.persistence.time") as time:
+        time.monotonic_ns.side_effect = range(0, 1 << 62, write_ms * 1_000_000 + 1)
+        member.persistence._mean_write_ns = 0
+        member.fsyncs_of_a_ready()
+    member.raft.propose(bytes(SIDELOADED_BYTES + 1))
+    member.persistence.expect_us(fsync_us)
+    member.persistence.write([Persist(FIRST_SHARD_GROUP, member.raft, member.raft.ready())], lambda: None)
+    member.persistence.close()
+    member.store.close()
+    assert numbers_in(tmp_path) == files

@@ -73,6 +73,12 @@ def test_a_checkpoint_ends_with_the_records_that_it_is_given_whatever_it_had(tmp
         assert all_records(source) == before
 
 
+def test_all_that_differs_may_be_one_part_of_a_large_record(tmp_path: Path) -> None:
+    with closing(image_of(tmp_path, {b"\0key": bytes(2500)})) as image:
+        fill(CheckpointWriter(image), {b"\0key": bytes(2499) + b"x"})
+        assert dict(image.items()) == {b"\0key": bytes(2499) + b"x"}
+
+
 def files(path: Path) -> dict[int, int]:
     """The sizes of the sorted files, by inode."""
     return {status.st_ino: status.st_size for status in map(Path.stat, path.glob("*.sst"))}

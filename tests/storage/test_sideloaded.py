@@ -78,6 +78,12 @@ def test_large_entries_are_written_once_and_read_back_among_the_others(tmp_path:
         assert read(store) == [*written, entry(4, term=2)]
 
 
+def test_one_write_syncs_one_file_however_many_groups_have_large_entries(tmp_path: Path) -> None:
+    with closing(LogStore(tmp_path)) as store:
+        store.write([GroupUpdate(ONE, None, [entry(1)]), GroupUpdate(TWO, None, [entry(1, term=2)])], may_wait=True)
+        assert (read(store), read(store, TWO), numbers_in(tmp_path)) == ([entry(1)], [entry(1, term=2)], [1])
+
+
 def test_nothing_is_sideloaded_for_a_caller_that_cannot_wait(tmp_path: Path) -> None:
     with closing(LogStore(tmp_path)) as store:
         store.write([GroupUpdate(ONE, None, [entry(1)])])
@@ -85,7 +91,7 @@ def test_nothing_is_sideloaded_for_a_caller_that_cannot_wait(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_a_file_goes_when_no_group_has_an_entry_in_it(tmp_path: Path, *, restarts: bool) -> None:
+def test_a_file_goes_with_its_last_entry_and_no_other_group_keeps_it(tmp_path: Path, *, restarts: bool) -> None:
     store = LogStore(tmp_path)
     write(store, entry(1), entry(2), entry(3))
     write(store, entry(1), group=TWO)
@@ -99,7 +105,7 @@ def test_a_file_goes_when_no_group_has_an_entry_in_it(tmp_path: Path, *, restart
             assert tidy(store, tmp_path) == left
         assert (read(store), read(store, TWO)) == ([entry(4)], [entry(1)])
         store.restore(TWO, SnapshotMeta())
-        assert tidy(store, tmp_path) == [3]
+        assert tidy(store, tmp_path) == [2]
         store.compact(ONE, Index(4), ConfState())
         assert tidy(store, tmp_path) == []
         write(store, entry(5))
