@@ -224,7 +224,8 @@ _LIVE = (
     _row(IMAGE, "flush-dirty-keys", Int(1, LONG_MAX), "500000",
          "Flush when so many keys have changed since the last flush."),
     _row(IMAGE, "flush-log-bytes", Memory(1), "64mb",
-         "Flush when the log has grown by this much since the last flush. It bounds what a start has to replay."),
+         "Flush when the log has grown by this much since the last flush. It bounds what a start has to replay,"
+         " besides the keys of a move that is not over."),
     _row(IMAGE, "log-retain-entries", _COUNT, "10000",
          "Log entries to keep behind the image for followers that are a little late."),
 

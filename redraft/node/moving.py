@@ -18,7 +18,6 @@ from redraft.node.abridging import PREPARED_KEYS
 from redraft.node.long_pauses import LongPauses
 from redraft.node.move_carrier import FOR_GOOD, Carrier, Host, Progress, is_sealed
 from redraft.node.move_pace import FULL_HASTE, MovePace
-from redraft.node.move_parts import QUIET_FACTOR
 from redraft.node.rota import Rota
 from redraft.node.slot_map import place_of
 from redraft.node.talks import Said, Side, Steps, Talk, leads
@@ -33,6 +32,8 @@ PAUSE_TICKS = 5
 """Raft ticks between an attempt that has failed and the next."""
 STUCK_TICKS = 100
 """Raft ticks until the next attempt, if that is likely to fail as well."""
+QUIET_KEYS = 2048
+"""How many keys a node with few commands indexes by slot at a time: it does so in every tick."""
 TURN_MS = 4
 """How long a tick works on moves."""
 
@@ -61,7 +62,8 @@ class Moving:
     def step(self) -> None:
         """Continue the moves whose commands were answered. Where this node leads both shards, answers come at once; so
         work beyond `TURN_MS` waits for the next tick, which then follows immediately."""
-        if not self._talks and not self._clearing:
+        prepares = bool(self.unprepared) and self._pace.is_quiet()
+        if not self._talks and not self._clearing and not prepares:
             self.is_held_up = False
             return
         node = self._node
@@ -69,6 +71,9 @@ class Moving:
         self.is_held_up = self._stepped_ms == node.steady_ms and passed_ms >= TURN_MS
         if not self.is_held_up:
             self._stepped_ms = node.steady_ms
+            if prepares:  # a busy node does so once a Raft tick
+                self.unprepared = self._prepare(node.config.table.moves)
+                self.is_held_up = bool(self.unprepared)
             hastes = [self.progress[number].haste for number in self._talks]
             has_turn = self._pace.take_turn(node.steady_ms, max([0, *[each for each in hastes if each < FULL_HASTE]]))
             for number, talk in list(self._talks.items()):
@@ -133,7 +138,7 @@ class Moving:
         shards that are not finished yet."""
         groups = dict.fromkeys(group for move in moves.values() for group in (move.source, move.to))
         sides = [side for group in groups for side in self._node.sides[place_of(group) : place_of(group) + 1]]
-        keys, unprepared = PREPARED_KEYS * (QUIET_FACTOR if self._pace.is_quiet() else 1), set[GroupId]()
+        keys, unprepared = QUIET_KEYS if self._pace.is_quiet() else PREPARED_KEYS, set[GroupId]()
         for side in sides:
             keyspace, most = side.shard.keyspace, 0 if unprepared else keys
             if keyspace.prepare_slots(most) or keyspace.count_slots(most):
