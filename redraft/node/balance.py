@@ -8,8 +8,8 @@ not agree on anything or store anything: each leader computes the home itself.
 When a leader is lost, the home that the shard would have without it stands for election first. With many shards chance
 alone would have some wait for a second election.
 
-In a cluster with only one shard, leadership stays where it is. So it does while slots are to leave a shard: another
-leader would copy their keys anew.
+In a cluster with only one shard, leadership stays where it is. So it does while slots are to leave a shard or to come
+to it: with another leader at either end, their keys would be copied anew.
 
 Invariant: a node that hands over has led for `SETTLED_NS`, so an unstable home causes at most one hand-over in that
 time.
@@ -98,14 +98,14 @@ class Balance:
         if self._ticks or len(self._node.sides) == 1:
             return
         now_ns = self._node.clock.monotonic_ns()
-        sources = {move.source for move in self._node.config.table.moves.values()}
+        moving = {group for move in self._node.config.table.moves.values() for group in (move.source, move.to)}
         for side in self._rota.take(self._node.sides, self._node.awake):
             group, raft = side.shard.group, side.shard.raft
             if raft.leader is None and raft.leader_id != NO_NODE:
                 raft.successor = self.homes(raft.leader_id).get(group, NO_NODE)
             if not side.is_in_charge():
                 self._since_ns.pop(group, None)
-            elif now_ns - self._since_ns.setdefault(group, now_ns) >= SETTLED_NS and group not in sources:
+            elif now_ns - self._since_ns.setdefault(group, now_ns) >= SETTLED_NS and group not in moving:
                 self._since_ns[group] = now_ns
                 self.hand_over(side)
 

@@ -397,15 +397,20 @@ def test_to_wait_until_the_destination_has_deleted_old_keys_is_no_attempt(
     assert [each.end.attempts for each in fleet[1].node.config.table.ended] == [1, 1]
 
 
-def test_leaders_are_not_spread_at_the_cost_of_a_move(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another leader would copy all keys again, and one whose clock is wrong now and then would never finish."""
+@pytest.mark.parametrize("is_source", [True, False])
+def test_leaders_are_not_spread_at_the_cost_of_a_move(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, *, is_source: bool
+) -> None:
+    """All keys would be copied again, and a leader whose clock is wrong now and then would never finish."""
     node = fleet[2].node
-    source = next(side for side in node.sides[1:] if node.balance.homes()[side.shard.group] != node.id)
+    side = next(side for side in node.sides[1:] if node.balance.homes()[side.shard.group] != node.id)
     with monkeypatch.context() as slow:
-        slow.setattr(node.moving, "step", lambda: None)
-        ask_to_move(fleet, keys_at(fleet, source.place), 0)
+        for world in fleet.worlds.values():
+            slow.setattr(world.node.moving, "step", lambda: None)
+        source, to = (side.place, 0) if is_source else (0, side.place)
+        ask_to_move(fleet, keys_at(fleet, source), to)
         fleet.pass_time(15_000)
-        assert source.shard.raft.leader is not None
+        assert side.shard.raft.leader is not None
     finish_moves(fleet)
     fleet.pass_time(15_000)
-    assert source.shard.raft.leader is None
+    assert side.shard.raft.leader is None
