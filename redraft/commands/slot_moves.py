@@ -124,7 +124,7 @@ def receive(context: Context, argv: list[bytes]) -> Reply:
 
 @_word(
     "REDRAFT GENERATIONS", -3, level=CHECKPOINTS,
-    summary="If no key is here, give the databases these generations, but none that was dropped: <generation> ...",
+    summary="If no key is here, give the databases these generations, but none that was dropped: <generations>",
 )  # fmt: skip
 def take_generations(context: Context, argv: list[bytes]) -> Reply:
     context.keyspace.take_generations([parse.positive(each) for each in argv[2:]])

@@ -9,12 +9,11 @@ import pytest
 
 from redraft.cluster.slot_moves import MoveSlots, SplitShard
 from redraft.ids import GroupId
-from redraft.keyspace.keyspace import Keyspace
 from redraft.resp.parser import pack_large
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.processes import ReplyError
-from support.shards import finish_moves, fleet_of_four
+from support.shards import finish_moves, fleet_of_four, no_move_begins
 
 FIELDS = [
     "id", "slots", "source", "dest", "operation", "state", "last_error", "retries", "create_time", "start_time",
@@ -146,7 +145,7 @@ def test_a_node_with_an_old_table_does_not_say_that_it_has_slots_that_have_left(
 
 def test_a_node_with_an_old_table_does_not_say_that_there_is_no_task_to_cancel(fleet: Fleet) -> None:
     client = fleet[3].connect()
-    with mock.patch.object(Keyspace, "prepare_slots", return_value=True):  # no move begins
+    with no_move_begins():
         with deaf(fleet[3].node.config.raft):
             task = ask(fleet, 1, "IMPORT 5000 5001")
             client.ask(f"CLUSTER MIGRATION CANCEL ID {task.decode()}")

@@ -8,11 +8,10 @@ from unittest import mock
 import pytest
 
 from redraft.ids import GroupId, NodeId
-from redraft.keyspace.keyspace import Keyspace
 from redraft.node.talks import Line
 from redraft.slots import in_ranges, key_slot
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
-from support.shards import finish_moves, fleet_of_four
+from support.shards import finish_moves, fleet_of_four, no_move_begins
 
 SLOT = key_slot(b"k")
 """Of the second shard."""
@@ -224,7 +223,7 @@ def test_a_move_that_is_cancelled_before_its_turn_is_told_as_cancelled(fleet: Fl
 
 
 def test_a_move_whose_keys_are_still_being_found_by_slot_says_so(fleet: Fleet) -> None:
-    with mock.patch.object(Keyspace, "prepare_slots", return_value=True):
+    with no_move_begins():
         ask(fleet, "REDRAFT MOVE 5000 1")
         fleet.pass_time(2 * RAFT_TICK_MS)
         assert [fields(each)["state"] for each in ask(fleet, "REDRAFT MOVES")] == [b"indexes"]
@@ -261,7 +260,7 @@ def test_a_merge_takes_the_slots_that_the_shard_has_now_though_the_node_has_an_o
 
 def test_a_node_with_an_old_table_refuses_a_merge_while_slots_are_coming_to_the_shard(fleet: Fleet) -> None:
     client = fleet[3].connect()
-    with mock.patch.object(Keyspace, "prepare_slots", return_value=True):  # no move begins
+    with no_move_begins():
         with deaf(fleet[3].node.config.raft):
             assert ask(fleet, "REDRAFT MOVE 9000 2", node=1) == [1]
             assert say(fleet, client, "REDRAFT MERGE 1 2") == []

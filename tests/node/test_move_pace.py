@@ -85,6 +85,7 @@ def test_a_move_that_is_sealed_or_cancelled_waits_for_no_count(
     """After a start, to count takes seconds, for which the slots would stay shut."""
     fleet = fleet_of_four()
     monkeypatch.setattr(Keyspace, "count_slots", lambda *_: True)
+    monkeypatch.setattr("redraft.node.move_pace.MovePace.is_quiet", lambda _: False)  # else it never rests
     fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
     fleet.pass_time(10 * RAFT_TICK_MS)
     assert not fleet[2].node.moving.progress

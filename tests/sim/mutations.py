@@ -307,7 +307,7 @@ MUTATIONS = (
         ("node/flusher.py", "        self.makes_anew = True\n", ""),
     ), only="damage_image"),
     Mutation("new-image-of-changes", "an image that is made anew has only the keys that have changed of late", (
-        ("shard/shard.py", "            database.dirty_all()\n", "            pass\n"),
+        ("shard/shard.py", "        self.keyspace.dirty_all()\n", ""),
     ), only="damage_image kill"),
     Mutation("log-cut-before-the-image", "a damaged log is cut behind its gap by a flush that began too early", (
         ("node/flusher.py", "if self.gap_end <= flushed:", "if True:"),

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from copy import deepcopy
+from unittest import mock
 
 from redraft.cluster.placement import first_members
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
+from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import NEWEST
 from redraft.node.composition import Stored
+from redraft.node.move_pace import MovePace
 from redraft.node.replica import Persist
 from redraft.raft.messages import ConfState, SnapshotMeta
 from redraft.slots import key_slot
@@ -122,3 +126,13 @@ def fleet_of_two_shards() -> Fleet:
     side.stir()
     know_each_other(fleet)
     return fleet
+
+
+@contextmanager
+def no_move_begins() -> Iterator[None]:
+    """The nodes never finish finding keys by slot. They count as busy, or they would tick for that without a rest."""
+    with (
+        mock.patch.object(Keyspace, "prepare_slots", return_value=True),
+        mock.patch.object(MovePace, "is_quiet", return_value=False),
+    ):
+        yield
