@@ -317,7 +317,7 @@ class Database:
                 self.due.remove((self.deadlines.pop(key), key))
 
     def bring_strings(self, keys: list[bytes], values: list[bytes]) -> None:
-        """As `replace_all` and `dirty_by_slot`, in half the time where all keys are new. Each key comes once."""
+        """As `replace_all` and `dirty_by_slot`, and faster where all keys are new. Each key comes once."""
         self._begin()
         segments = self._segments_of(keys)
         if self.flushing is not None or self.on_change is not None or any(map(contains, segments, keys)):

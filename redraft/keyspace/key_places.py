@@ -316,7 +316,7 @@ class KeyPlaces:
             if not is_tidy:
                 self._tidy(keys)
             places = _places_of(keys)
-            # Floats hold a place exactly, and are sorted in half the time that such large integers take.
+            # Floats hold a place exactly, and Python sorts them by a faster comparison than such large integers.
             positions = sorted(range(len(keys)), key=list(map(float, places)).__getitem__)
             keys[:] = map(keys.__getitem__, positions)
             self._ordered, self._ordered_places = keys, list(map(places.__getitem__, positions))

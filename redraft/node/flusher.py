@@ -14,8 +14,8 @@ another node lead if one can, and its next flush writes all keys to a new image,
 place of the damaged one. If that is damaged as well, the disk is of no use: the node stops.
 
 The keys that a move brings make no flush due before that move is over: the log has them, and a start reads them from
-there about as fast as from an image. After a split, the new shard's first flush does not write them either. It begins
-with a checkpoint of the source's image on this node, drops the ranges of other slots, and writes only what differs
+there. After a split, the new shard's first flush writes few of them, unless the part is small. It begins with a
+checkpoint of the source's image on this node, drops the ranges of other slots, and writes only what differs
 (`storage.checkpoint_writer`); that takes the image's place as a new one does. Each replica decides this by itself. If
 the shared files turn out to be damaged, both images are made anew.
 
@@ -24,6 +24,8 @@ time, and the others wait in a queue.
 
 Invariants: one flush of a shard at a time; the log is compacted only up to an index whose image is durable; a snapshot
 takes the image's place only while no other thread works on it.
+
+The file is long because damage, a snapshot or a stop may break a flush off in any phase, and each must know them all.
 """
 
 from __future__ import annotations

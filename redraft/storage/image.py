@@ -21,6 +21,8 @@ Measured: 0.7 µs to add a record of 100 bytes, 2–3 ms to ingest a file, 0.9 �
 Whoever uses the database holds it open (`_Use`): a node closes images that rest (`open_images`).
 
 Thread safety: a writer is used by one thread at a time, and `finish` may run in another than the one that wrote.
+
+The file is long because an image and its writer share the database, and the list of split records.
 """
 
 from __future__ import annotations

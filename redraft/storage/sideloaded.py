@@ -1,7 +1,7 @@
 """The data of large log entries, in plain files beside RocksDB's (CockroachDB calls such entries *sideloaded*).
 
 Theory. RocksDB writes a value to its write-ahead log, then to a sorted file, and again in each compaction. For an entry
-of half a megabyte that is a third of all that a replica does. So such data are appended to a file `entries-NUMBER`,
+of half a megabyte that is much of all that a replica does. So such data are appended to a file `entries-NUMBER`,
 once, and the entry's record holds a *pointer* to them: file, offset, length and CRC-32 (`log_records`).
 
 The data are durable before the record is written. So a record whose data are missing or wrong is damaged, and never a
