@@ -60,6 +60,8 @@ LEASELESS = 0.08
 """In how many runs `max-clock-drift` leaves no lease."""
 FIRST_LEASELESS_SEED = 460_500
 """Earlier seeds have found faults, and tests repeat their runs as they were."""
+FIRST_FEW_COPIES_SEED = 466_500
+"""From this seed on, a quarter of the runs with several shards keep each on one node or on two."""
 
 
 class Outcome(NamedTuple):
@@ -279,7 +281,7 @@ def run(
     seed says)."""
     shards = shards or drawn_shards(seed)
     if copies < 0:
-        copies = 0 if shards == 1 else Random(f"{seed}/copies").choice((0, 3))
+        copies = 0 if shards == 1 else drawn_copies(seed)
     with _quiet_process():
         return _run(seed, virtual_seconds, trace, beyond_drift, beyond_disks, thorough, shards, copies)
 
@@ -287,6 +289,12 @@ def run(
 def drawn_shards(seed: int) -> int:
     """How many shards a seed has: one, mostly."""
     return Random(f"{seed}/shards").choice((1, 1, 1, 1, 1, 2, 3, 4))
+
+
+def drawn_copies(seed: int) -> int:
+    """How many nodes hold each shard where a seed has several; 0: all."""
+    choices = (0, 3) if seed < FIRST_FEW_COPIES_SEED else (0, 0, 0, 3, 3, 3, 1, 2)
+    return Random(f"{seed}/copies").choice(choices)
 
 
 def has_no_leases(seed: int) -> bool:
