@@ -126,12 +126,17 @@ def test_a_broken_link_goes_on_where_it_was(
     TypedConnection(server.port)("FLUSHALL")
     asked, clients = TypedConnection(source.port), Clients(source.port)
 
+    def cut() -> None:
+        asked("CLIENT", "KILL", "TYPE", "replica")
+        # All that the clients write may have come by now, and an import that has it all needs no second link.
+        asked("SET", "behind", "the break")
+
     def end() -> None:
         clients.is_over = True
         clients.join()
         os.kill(os.getpid(), signal.SIGINT)
 
-    after(100, lambda: asked("CLIENT", "KILL", "TYPE", "replica"), monkeypatch)
+    after(100, cut, monkeypatch)
     after(600, end, monkeypatch)
     status, said = redraft("import", f"redis://127.0.0.1:{source.port}", "-a", f"127.0.0.1:{server.port}")
     assert status == 0, said
@@ -245,9 +250,10 @@ def test_changes_that_the_source_has_let_go_of_are_missed_and_that_is_said(
     asked = TypedConnection(source.port)
 
     def cut() -> None:
-        asked("CLIENT", "KILL", "TYPE", "replica")
-        asked("CONFIG", "SET", "repl-backlog-size", 16384)
-        asked("SET", "long", "x" * 100_000)
+        asked.pipeline([  # in one step, so that the link cannot be made anew in between
+            (b"MULTI",), (b"CLIENT", b"KILL", b"TYPE", b"replica"), (b"CONFIG", b"SET", b"repl-backlog-size", b"16384"),
+            (b"SET", b"long", b"x" * 100_000), (b"EXEC",),
+        ])  # fmt: skip
 
     after(1, cut, monkeypatch)
     clients = Clients(source.port)
