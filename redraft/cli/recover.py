@@ -13,7 +13,7 @@ from pathlib import Path
 from redraft.cli.offline import confirm, members
 from redraft.cli.parser import Parser
 from redraft.errors import DirectoryInUseError, UserError
-from redraft.ids import GroupId
+from redraft.ids import CONFIG_GROUP, GroupId
 from redraft.server import survivors
 from redraft.server.recovery import Survivor, complete_recovery, look, recover, shards_elsewhere
 from redraft.server.restoring import require_empty
@@ -62,20 +62,35 @@ def _unite(paths: list[Path], new: Path, *, yes: bool) -> int:
     """Make a new node of what several have. Raises UserError, StorageError."""
     require_empty(new)
     with ExitStack() as stack:
-        chosen = survivors.choose([stack.enter_context(survivors.opened(path)) for path in paths])
+        left = [stack.enter_context(survivors.opened(path)) for path in paths]
+        chosen = survivors.choose(left)
+        images = survivors.choose_images(chosen, left)
         count = max(each.directory.identity.shards for each in chosen.values())
-        for shard in range(1, count + 1):
-            if (best := chosen.get(GroupId(shard))) is None:
-                print(f"shard {shard}: nobody has it, and it will be empty")
-            else:
-                term, last = best.end(GroupId(shard))
-                print(f"shard {shard}: from {best.directory.path}, whose log ends with entry {last} of term {term}")
+        for shard in map(GroupId, range(1, count + 1)):
+            print(f"shard {shard}: {_origin(shard, chosen.get(shard), images.get(shard))}")
         print(TOGETHER, end="")
         confirm(CONFIRMATION, yes=yes)
-        survivors.unite(chosen, new)
+        survivors.unite(chosen, images, new)
+    if any(group != CONFIG_GROUP and group not in images for group in chosen):
+        print(_repair_first(new))
     print(f"start it with: redraft server --dir {new}")
     print("it needs the options that the old nodes had, and new nodes come to it with --join HOST:PORT")
     return 0
+
+
+def _origin(shard: GroupId, log: survivors.Remains | None, image: survivors.Remains | None) -> str:
+    """Whose log a shard gets, and whose image."""
+    if log is None:
+        return "nobody has it, and it will be empty"
+    term, last = log.end(shard)
+    told = f"from {log.directory.path}, whose log ends with entry {last} of term {term}"
+    if image is None:
+        return f"{told}; its image is damaged, and no other can take its place: a repair may cost keys"
+    return told if image is log else f"{told}; its image is damaged, and that of {image.directory.path} takes its place"
+
+
+def _repair_first(path: Path) -> str:
+    return f"an image is damaged, so no node starts on it before: redraft repair {path}"
 
 
 def _recover(path: Path, *, yes: bool) -> int:
@@ -87,6 +102,9 @@ def _recover(path: Path, *, yes: bool) -> int:
         images = [open_shard(directory, store, group).image for group in shard_groups(directory.identity)]
         for image in images:
             stack.callback(image.close)
+        damaged = [
+            group for group, image in zip(shard_groups(directory.identity), images, strict=True) if not image.is_whole()
+        ]
         if complete_recovery(directory, store, images):
             print("the recovery that was begun is complete")
         else:
@@ -96,15 +114,17 @@ def _recover(path: Path, *, yes: bool) -> int:
                 raise UserError(f"redraft: the log of {path} is empty: there is nothing to recover")
             if survivor.is_alone and not (directory.identity.outdated or elsewhere):
                 raise UserError(f"redraft: node {survivor.node} is the only member of its cluster already: start it")
-            print(_warning(survivor, path, elsewhere), end="")
+            print(_warning(survivor, path, elsewhere, damaged), end="")
             confirm(CONFIRMATION, yes=yes)
             recover(directory, store, images)
         print(f"node {directory.identity.node_id} is a cluster of its own now, {directory.identity.cluster_id}")
+        if damaged:
+            print(_repair_first(path))
         print("start it with the options that it had; new nodes come to it with --join HOST:PORT")
     return 0
 
 
-def _warning(survivor: Survivor, path: Path, elsewhere: list[GroupId]) -> str:
+def _warning(survivor: Survivor, path: Path, elsewhere: list[GroupId], damaged: list[GroupId]) -> str:
     first_unknown = survivor.commit + 1
     lines = [
         f"node {survivor.node} of cluster {survivor.cluster_id}, {path}",
@@ -123,6 +143,7 @@ def _warning(survivor: Survivor, path: Path, elsewhere: list[GroupId]) -> str:
     if elsewhere:
         which = f"shards {', '.join(map(str, elsewhere))}" if len(elsewhere) > 1 else f"shard {elsewhere[0]}"
         lines.append(f"  * It has nothing of {which}: nothing will be there.")
+    lines += [f"  * Its image of shard {group} is damaged: a repair may cost keys." for group in damaged]
     lines += [
         "  * If several nodes are left, do not recover one of them alone: each may have what the others lack. Bring",
         "    their directories to one machine, and say: redraft recover --dir THIS --dir OTHER --to NEW",

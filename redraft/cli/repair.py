@@ -116,6 +116,7 @@ def _report(directory: StoppedDirectory, found: Found) -> str:
     if len(found.images) > 1:
         lines += [
             "Group 0 is the config table, and each other group is the shard of its number.",
+            "An image may still have keys of slots that have moved away. They count here, but another shard has them.",
             "The node settles which shard owns which slots when it starts; a move that is under way is not resumed.",
         ]
     lines += ["The old directory stays beside the new one, as it is.", ""]

@@ -6,6 +6,8 @@ behind it keeps its index; those entries are executed on a state that lacks what
 left). A node that is its own majority has nobody whom such a log could contradict. A member of a larger cluster has: it
 may have acknowledged what is lost, so it is not repaired but replaced.
 
+A log that has never let go of an entry needs no image. Then a damaged image is left out, and nothing is lost.
+
 Each shard is made anew by itself. Their logs and the config table's may then end at different moments of a move, as a
 survivor's do, so the config group's log gets the entry that a recovery ends with: the node settles who owns which slots
 when it starts (`node.settling`). `repair_slots` refuses the damage that this rule is not made for. A lost entry of the
@@ -20,6 +22,7 @@ import secrets
 import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing
+from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -153,6 +156,9 @@ def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> Found:
         shards: dict[GroupId, Remains] = {}
         for group in groups:
             state, point = states[group], _point(old, group, damage)
+            if point is not None and _has_all(log, state, point) and _has_lost_keys(old, group):
+                damage.append(f"the image of shard {group}: the log has all that it had, so nothing of it is lost")
+                point = None
             base = state.start
             if point is not None and point.applied.index > base.index:
                 base = SnapshotMeta(point.applied.index, point.applied.term, point.applied.conf)
@@ -180,6 +186,19 @@ def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> Found:
     elif refusal and not (damage or found.lost_entries):
         damage.append(f"{refusal}: the image has what that did, so nothing of it is lost")
     return found
+
+
+def _has_all(log: LogReader, state: GroupState, point: FlushPoint) -> bool:
+    """Whether a shard's log has each entry from the first up to that of its image."""
+    if state.start.index:
+        return False
+    whole = takewhile(lambda filled: filled[1] is None, _filled(log, state, state.start))
+    return any(entry.index == point.applied.index for entry, _ in whole)
+
+
+def _has_lost_keys(directory: StoppedDirectory, group: GroupId) -> bool:
+    with directory.image(group) as image:
+        return any(isinstance(found, LostKeys) for found in readable(image))
 
 
 def _proposed(identity: NodeIdentity, change: Change) -> bytes:

@@ -17,7 +17,7 @@ The keys that a move brings make no flush due before that move is over: the log 
 there. After a split, the new shard's first flush writes few of them, unless the part is small. It begins with a
 checkpoint of the source's image on this node, drops the ranges of other slots, and writes only what differs
 (`storage.checkpoint_writer`); that takes the image's place as a new one does. Each replica decides this by itself. If
-the shared files turn out to be damaged, both images are made anew.
+an image turns out to be damaged, then or later, so may be all that share files with it: they are made anew as well.
 
 A flush holds its image's files open, and takes a slice of each tick. So only `MOST_FLUSHES` shards of a node flush at a
 time, and the others wait in a queue.
@@ -32,7 +32,7 @@ from __future__ import annotations
 
 import enum
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
@@ -88,6 +88,12 @@ class HasDisk(Protocol):
     is_full: bool
 
 
+class HasFlusher(Protocol):
+    """A node's side of a shard."""
+
+    flusher: Flusher
+
+
 class Host(Protocol):
     """What this module needs from the node."""
 
@@ -101,6 +107,9 @@ class Host(Protocol):
 
     @property
     def disk_watch(self) -> HasDisk: ...
+
+    @property
+    def sides(self) -> Sequence[HasFlusher]: ...
 
     def visit(self) -> None: ...
 
@@ -136,6 +145,9 @@ class ShardStorage(Protocol):
     def new_image(self, source: ShardStorage | None = None) -> ImageWriter:
         """Begin to write an image of its own, of all keys; when it is finished it takes the place of the image. It
         shares files with the image of `source`, where that has the same records. Raises DamagedDataError."""
+
+    def shared_files(self) -> set[tuple[int, int]]:
+        """The device and inode of each of the image's files that has another hard link."""
 
     def compact_log(self, index: Index) -> None:
         """Let go of the log up to and including `index`."""
@@ -254,6 +266,10 @@ class Flusher:
         self._shard.break_off_flush()
         self._wanted = True
         self._node.leadership.give_up()
+        if shared := self._storage.shared_files():
+            for other in (side.flusher for side in self._node.sides):
+                if shared & other._storage.shared_files():
+                    other._on_shared_files_damaged(error)
 
     def cover_gap(self, end: Index) -> None:
         """Flush, and let go of the log up to `end`, which is applied: no start could read it."""
@@ -373,14 +389,14 @@ class Flusher:
         try:
             writer = self._storage.new_image(source._storage)
         except DamagedDataError as error:
-            source._on_checkpoint_damaged(error)
+            source._on_shared_files_damaged(error)
             return None
         self._source = source
         self._shard.keyspace.dirty_all()
         return writer
 
-    def _on_checkpoint_damaged(self, error: DamagedDataError) -> None:
-        """Another shard has found damage in files that it shares with this one."""
+    def _on_shared_files_damaged(self, error: DamagedDataError) -> None:
+        """Another shard has found damage, and shares files with this one."""
         if self._shard.flushed:  # else this node has let go of the shard meanwhile
             self.on_image_damaged(error)
             self._node.visit()
@@ -422,7 +438,7 @@ class Flusher:
             self.phase = Phase.IDLE
             self.on_image_damaged(damage)
             if self._source is not None:
-                self._source._on_checkpoint_damaged(damage)
+                self._source._on_shared_files_damaged(damage)
         if self.makes_anew and not self._is_new:
             # What was finished is in the damaged image, or is not: it counts for nothing.
             self.phase = Phase.IDLE

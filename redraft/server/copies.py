@@ -7,6 +7,9 @@ $EOF:<40 letters>\\r\\n, a file of RDB or the records of one, the same 40 letter
 First all that is applied is flushed, and each shard's image copied by hard links: so a copy is of one entry of each
 shard's log, and every acknowledged write before the command is in it. Then a thread makes a piece at a time of what is
 in the images, and the next one when the client has taken that: a slow client costs disk space, and no memory.
+
+A copy is read once before anybody gets it. A damaged image is made anew from memory and copied again: a backup would
+else keep the damage under a checksum that fits it.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from pathlib import Path
 import trio
 
 from redraft.commands.dump_contents import content_of
-from redraft.errors import CommandError, StorageError
+from redraft.errors import CommandError, DamagedDataError, StorageError
 from redraft.ids import FIRST_SHARD_GROUP, GroupId
 from redraft.keyspace.graveyard import Graveyard
 from redraft.keyspace.image_keys import key_of, slot_of
@@ -108,7 +111,7 @@ class Copies:
             directory = storage.image.path.parent / f"{DIRECTORY}{number}"
             try:
                 await self._flush([group])
-                await trio.to_thread.run_sync(storage.copy_to, directory)
+                await self._copy(group, directory)
                 point, files = await trio.to_thread.run_sync(_files_of, directory)
                 applied = point.applied
                 ownership = point.keyspace.ownership or Ownership(self._node.config.table.began_with(group))
@@ -151,7 +154,7 @@ class Copies:
                 owners = self._owners()
                 await self._flush(groups)
                 for group, directory in zip(groups, directories, strict=True):
-                    await trio.to_thread.run_sync(self._storages[group].copy_to, directory)
+                    await self._copy(group, directory)
                 if len(groups) > 1 and (self._node.config.table.moves or owners != self._owners()):
                     raise StorageError("slots are on their way from one shard to another: ask again later")
                 has_begun = True
@@ -183,6 +186,19 @@ class Copies:
             side.flusher.request(flushed.set)
             self._reactor.wake()
             await flushed.wait()
+
+    async def _copy(self, group: GroupId, directory: Path) -> None:
+        """Copy a shard's image, and see that the copy is whole. Raises StorageError."""
+        copy = partial(self._storages[group].checkpoint, directory)
+        try:
+            await trio.to_thread.run_sync(copy)
+            return
+        except DamagedDataError as error:
+            for side in self._node.sides:
+                if side.shard.group == group:
+                    side.flusher.on_image_damaged(error)
+        await self._flush([group])
+        await trio.to_thread.run_sync(copy)
 
     async def _send(self, session: Session, pieces: Iterator[bytes]) -> None:
         """Send what there is, each piece when the last one was taken. Raises StorageError."""

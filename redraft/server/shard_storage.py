@@ -11,6 +11,7 @@ import shutil
 import threading
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -85,6 +86,16 @@ class DiskShardStorage:
         for each in (directory, directory.with_name(UNFINISHED_CHECKPOINT)):
             shutil.rmtree(each, ignore_errors=True)
         return directory
+
+    def shared_files(self) -> set[tuple[int, int]]:
+        """The device and inode of each of the image's files that has another hard link."""
+        found = set()
+        for path in self.image.path.glob("*.sst"):
+            with suppress(OSError):  # a compaction has just removed it
+                status = path.stat()
+                if status.st_nlink > 1:
+                    found.add((status.st_dev, status.st_ino))
+        return found
 
     def compact_log(self, index: Index) -> None:
         """Let go of the log up to and including `index`."""

@@ -5,12 +5,17 @@ have the later entries of the first and the other those of the second. So of eac
 win an election among them: it has all that was committed as far as any of them knows. With its image it is what a
 backup has of a shard, and is made a node's directory in the same way (`restoring`). The survivors' directories stay as
 they are.
+
+Where that image is damaged, another survivor's takes its place if the two logs have an entry in common from which the
+best one goes on. Two logs with one entry in common agree on all entries before it (Raft's log matching), so nothing is
+lost.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from itertools import chain, takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -55,14 +60,33 @@ class Remains(NamedTuple):
                 yield entry
                 after = entry.index
 
+    def flushed(self, group: GroupId) -> Index:
+        """The entry that a shard's image is of; 0 where there is none."""
+        meta = self.images[group].meta()
+        return Index(0) if meta is None else point_of(self.images[group].path, meta).applied.index
+
     def shard(self, group: GroupId) -> RestoredShard:
         """All that there is of a shard."""
-        image = self.images[group]
-        meta = image.meta()
-        if meta is None:
-            return RestoredShard(group, (), self.entries(group, Index(0)), self.first_conf(group))
+        image, entries = self.images[group], self.entries(group, self.flushed(group))
+        if image.meta() is None:
+            return RestoredShard(group, (), entries, self.first_conf(group))
         files = [(path.name, path) for path in sorted(image.path.iterdir()) if path.name != "LOCK"]
-        return RestoredShard(group, files, self.entries(group, point_of(image.path, meta).applied.index))
+        return RestoredShard(group, files, entries)
+
+    def joint(self, group: GroupId, best: Remains) -> Index:
+        """The first entry behind which the log of `best` could go on from this image and log."""
+        return max(self.flushed(group), best.store.group(group).start.index)
+
+    def leads_to(self, group: GroupId, best: Remains) -> bool:
+        """Whether both logs have that entry."""
+        joint, logs = self.joint(group, best), (self.store.group(group), best.store.group(group))
+        return all(joint <= log.last_index() for log in logs) and len({log.term(joint) for log in logs}) == 1
+
+    def shard_with_log_of(self, group: GroupId, best: Remains) -> RestoredShard:
+        """This image, and the entries that lead from it to the end of the log of `best`."""
+        own, joint = self.shard(group), self.joint(group, best)
+        before = takewhile(lambda entry: entry.index <= joint, own.entries)
+        return own._replace(entries=chain(before, best.entries(group, joint)))
 
 
 @contextmanager
@@ -99,12 +123,30 @@ def choose(survivors: Sequence[Remains]) -> dict[GroupId, Remains]:
     }
 
 
-def unite(chosen: dict[GroupId, Remains], path: Path) -> None:
-    """Make the directory of a new cluster's only node of what was chosen. Raises UserError, StorageError."""
+def choose_images(chosen: Mapping[GroupId, Remains], survivors: Sequence[Remains]) -> dict[GroupId, Remains]:
+    """The survivor whose image each shard begins with: the chosen one, unless its image is damaged. A shard of which no
+    whole image fits is missing. Slow, since it reads the images. Raises StorageError."""
+    found: dict[GroupId, Remains] = {}
+    for group, best in chosen.items():
+        if group == CONFIG_GROUP:
+            continue
+        others = (each for each in survivors if each is not best and group in each.groups())
+        for each in chain([best], (each for each in others if each.leads_to(group, best))):
+            if each.images[group].is_whole():
+                found[group] = each
+                break
+    return found
+
+
+def unite(chosen: Mapping[GroupId, Remains], images: Mapping[GroupId, Remains], path: Path) -> None:
+    """Make the directory of a new cluster's only node of the logs and the images that were chosen. A shard without a
+    whole image gets the damaged one, for a repair. Raises UserError, StorageError."""
     config = chosen[CONFIG_GROUP]
     count = max(each.directory.identity.shards for each in chosen.values())
     shards = [
-        chosen[group].shard(group) if group in chosen else RestoredShard(group, (), ())
+        images.get(group, chosen[group]).shard_with_log_of(group, chosen[group])
+        if group in chosen
+        else RestoredShard(group, (), ())
         for group in map(GroupId, range(FIRST_SHARD_GROUP, FIRST_SHARD_GROUP + count))
     ]
     restore(path, config.first_conf(CONFIG_GROUP), [*config.entries(CONFIG_GROUP, Index(0))], shards)

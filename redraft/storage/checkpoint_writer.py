@@ -6,7 +6,8 @@ record that is missing or differs, and drops whatever stands between two records
 as a range. The result is right whatever the checkpoint holds; the more it has of the records, the less is written.
 
 At the end the dropped ranges are compacted, or each snapshot and each backup of the shard would carry them. That
-rewrites the newest files, which span all slots, and those at the edges of a range. The others stay hard links.
+rewrites the files at the edges of a range, and the newest ones, which span all slots, with the whole level below them.
+The others stay hard links; in a small image there may be none.
 
 Nothing here is atomic: the checkpoint must not be a shard's image before it is finished (`server.shard_storage`).
 """

@@ -229,6 +229,15 @@ class Image:
             yield from found
         use.end()
 
+    def is_whole(self) -> bool:
+        """Whether all records can be read. Slow. Raises StorageError for any other trouble than damage."""
+        try:
+            for _ in self.items():
+                pass
+        except DamagedDataError:
+            return False
+        return True
+
     def writer(self) -> ImageWriter:
         """Begin the files of a flush. One at a time. Raises StorageError."""
         return ImageWriter(self)

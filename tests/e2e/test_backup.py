@@ -11,9 +11,11 @@ import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
+from storage.test_checkpoints import flip
 
 from redraft.cli.backup.store import Store
 from redraft.cli.backup.take import Follower, Taker
@@ -285,3 +287,21 @@ def test_keys_of_a_backup_come_back_into_a_cluster_that_runs(server: Server, tmp
     assert [client.pexpiretime(key) for key in ("user:1", "user:3")] == deadlines_ms
     assert told(*words, "--existing", "replace")["brought"] == 3
     assert client.mget("user:1", "user:2", "other") == [b"one", b"two", b"newer"]
+
+
+@pytest.mark.parametrize("how", ["backup", "export"])
+def test_a_damaged_image_is_made_anew_before_it_is_copied(tmp_path: Path, how: str) -> None:
+    server = Server(tmp_path / "node", "--log-retain-entries", "0").wait_ready()
+    values = {key: Random(key).randbytes(2000) for key in KEYS}
+    server.client().mset(values)
+    server.client().save()
+    flip(tmp_path / "node" / "shard-1" / "image", values[KEYS[30]][:20])
+    where = ("--to", tmp_path / "backups") if how == "backup" else ("--rdb", tmp_path / "dump.rdb")
+    told(how, *where, "-a", f"127.0.0.1:{server.port}")
+    server.stop()
+    if how == "backup":
+        assert redraft("restore", "--from", tmp_path / "backups", "--dir", tmp_path / "restored")[0] == 0
+    for name in ("node", "restored") if how == "backup" else ("node",):
+        again = restored(tmp_path / name)
+        assert again.client().mget(KEYS) == [*values.values()]
+        again.stop()

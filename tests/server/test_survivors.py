@@ -5,19 +5,25 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
+from random import Random
 
 import pytest
+from storage.test_checkpoints import flip
 
 from redraft.cluster.changes import Found
 from redraft.cluster.config_group import Proposal, encode_proposal
 from redraft.cluster.records import NodeRecord
 from redraft.errors import StorageError, UserError
 from redraft.ids import CONFIG_GROUP, GroupId, Index, NodeId, Term
+from redraft.keyspace.keyspace import Keyspace
 from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
 from redraft.server.restoring import RestoredShard, restore
-from redraft.server.survivors import choose, opened, unite
+from redraft.server.shard_storage import DiskShardStorage
+from redraft.server.survivors import choose, choose_images, opened, unite
+from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.storage.directory import FORMAT, DataDirectory, NodeIdentity
 from redraft.storage.log_store import GroupUpdate, LogStore
+from support.command_line import redraft
 
 ONE, TWO, THREE = map(NodeId, (1, 2, 3))
 FOUNDED = Found({node: NodeRecord(f"127.0.0.1:{7000 + node}", f"{node}") for node in (ONE, TWO, THREE)}, shards=2)
@@ -52,7 +58,7 @@ def test_of_each_shard_the_survivor_counts_that_has_most_of_it(tmp_path: Path) -
     with opened(one) as first, opened(two) as second:
         chosen = choose([first, second])
         assert {group: each.directory.path for group, each in chosen.items() if group} == {FIRST: one, SECOND: two}
-        unite(chosen, tmp_path / "new")
+        unite(chosen, choose_images(chosen, [first, second]), tmp_path / "new")
     with opened(tmp_path / "new") as new:
         for group, last, term in ((FIRST, 9, 2), (SECOND, 7, 3)):
             found = list(new.entries(group, Index(0)))
@@ -79,3 +85,48 @@ def test_no_node_starts_on_half_of_what_was_to_be_put_together(tmp_path: Path) -
         restore(tmp_path / "new", CONF, config, shards)
     with pytest.raises(StorageError, match="delete it, and restore it again"):
         DataDirectory(tmp_path / "new")
+
+
+def with_image(path: Path, index: int, *, log_start: int = 0, is_damaged: bool = False) -> Path:
+    """Give a survivor's first shard an image of an entry of term 1."""
+    content, keyspace = Random(1).randbytes(5000), Keyspace().meta()
+    with opened(path) as remains:
+        writer = DiskShardStorage(remains.images[FIRST], remains.store, FIRST).writer()
+        writer.put(bytes(6) + b"key", b"\0" + content)
+        remains.store.open_for_writing()
+        writer.finish(FlushPoint(AppliedPoint(Index(index), Term(1), 0, CONF), keyspace))
+        remains.store.compact(FIRST, Index(log_start), CONF)
+        image = remains.images[FIRST].path
+    if is_damaged:
+        flip(image, content[100:120])
+    return path
+
+
+@pytest.mark.parametrize(("index", "last"), [(2, 9), (2, 6), (5, 5), (7, 8)])
+def test_a_whole_image_takes_the_place_of_a_damaged_one_and_the_best_log_still_counts(
+    tmp_path: Path, index: int, last: int
+) -> None:
+    ends = {FIRST: (9, 1), SECOND: (1, 1)}
+    one = with_image(survivor(tmp_path / "n1", 1, ends), 6, log_start=5, is_damaged=True)
+    two = with_image(survivor(tmp_path / "n2", 2, ends | {FIRST: (last, 1)}), index)
+    status, said = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
+    assert (status, f"that of {two} takes its place" in said) == (0, True), said
+    with opened(tmp_path / "new") as new:
+        assert len([*new.images[FIRST].items()]) == 1
+        assert [*new.entries(FIRST, Index(index))][: 9 - index] == entries(FIRST, 9, 1)[index:]
+
+
+@pytest.mark.parametrize("end", [(4, 1), (5, 2)], ids=["too short", "of another term"])
+def test_an_image_is_of_no_use_whose_log_does_not_lead_to_the_best_one(tmp_path: Path, end: tuple[int, int]) -> None:
+    one = with_image(survivor(tmp_path / "n1", 1, {FIRST: (9, 3), SECOND: (1, 1)}), 6, log_start=5, is_damaged=True)
+    two = with_image(survivor(tmp_path / "n2", 2, {FIRST: end, SECOND: (1, 1)}), 2)
+    status, said = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
+    assert (status, "no other can take its place" in said) == (0, True), said
+    assert f"redraft repair {tmp_path / 'new'}" in said
+
+
+def test_a_single_survivor_with_a_damaged_image_is_warned(tmp_path: Path) -> None:
+    one = with_image(survivor(tmp_path / "n1", 1, {FIRST: (9, 1), SECOND: (1, 1)}), 6, is_damaged=True)
+    status, said = redraft("recover", "--dir", one, "--yes")
+    assert (status, "Its image of shard 1 is damaged" in said) == (0, True), said
+    assert f"redraft repair {one}" in said

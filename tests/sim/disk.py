@@ -284,6 +284,10 @@ class SimShardStorage:
             writer.has_damage = source.is_damaged
         return writer
 
+    def shared_files(self) -> set[tuple[int, int]]:
+        """Hard links are not simulated."""
+        return set()
+
     def digest(self) -> Callable[[], ImageDigest]:
         """DEBUG DIGEST is not simulated."""
         raise NotImplementedError

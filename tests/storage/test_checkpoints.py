@@ -217,3 +217,23 @@ def test_damage_in_the_source_is_not_handed_on_and_both_images_are_made_anew(
     until(node, lambda: caplog.text.count("was made anew") == 2)
     node.close()
     assert served(open_node()) == {*KEYS}
+
+
+@pytest.mark.parametrize("finder", [0, 1])
+def test_damage_in_a_file_that_is_still_shared_has_both_images_made_anew(
+    open_node: Callable[..., Any], caplog: pytest.LogCaptureFixture, finder: int
+) -> None:
+    caplog.set_level(logging.WARNING, "redraft")
+    node = filled(open_node)
+    node.image._db.set_options({"target_file_size_base": "2000"})
+    node.image._db.compact_range(None, None)
+    flusher = split(node)
+    until(node, lambda: flusher.flushes)
+    shared = max(each for each in node.image.path.glob("*.sst") if each.stat().st_nlink > 1)
+    with shared.open("r+b") as opened:
+        opened.write(bytes(100))
+    node.node.sides[finder].flusher.on_image_damaged(DamagedDataError("the data is damaged"))
+    node.node.sides[finder].visit()
+    until(node, lambda: caplog.text.count("was made anew") == 2)
+    node.close()
+    assert served(open_node()) == {*KEYS}

@@ -302,3 +302,17 @@ def test_a_flipped_bit_within_an_entry_of_several_blocks_does_not_cost_all_later
     assert status == 0, said
     assert sorted(open_node(tmp_path / "data").call(b"KEYS", b"*")) == [b"a", b"c", b"d"]
     assert "lost: group 1's entry " in said
+
+
+def test_a_damaged_image_costs_nothing_where_the_log_has_all_from_its_first_entry(
+    repair: Callable[..., Any], open_node: Callable[..., Any], tmp_path: Path
+) -> None:
+    node = open_node(tmp_path / "data", log_retain_entries=1000)
+    for number in range(KEYS):
+        node.call(b"SET", b"key%03d" % number, value(number))
+    node.flush()
+    node.close()
+    flip(next((tmp_path / "data" / IMAGE).glob("*.sst")), 0.3)
+    status, said = repair(tmp_path / "data", "--yes")
+    assert (status, "lost: " in said, "nothing of it is lost" in said) == (0, False, True), said
+    assert keys_of(open_node(tmp_path / "data")) == {*range(KEYS)}

@@ -72,6 +72,9 @@ class DictStorage:
     def new_image(self, source: object = None) -> DictWriter:
         return DictWriter(self, is_new=True)
 
+    def shared_files(self) -> set[tuple[int, int]]:
+        return set()
+
     def compact_log(self, index: Index) -> None:
         self.log.compact(index)
 
