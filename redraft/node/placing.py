@@ -11,7 +11,8 @@ goes by the table as of then. After that nobody can give it the shard before it 
 
 A node whose directory was put back may have a shard again that it has let go of before. The table says nothing of that,
 so it may be given the shard at any moment. It lets go of it, too, once the shard's leader says as well that it is no
-member. Meanwhile it is deaf to the shard's group: what it acknowledged would be forgotten in the next moment.
+member. Meanwhile it is deaf to the shard's group: what it acknowledged would be forgotten in the next moment. Once it
+has decided, it stays deaf until all is gone, also if it is given the shard while it waits for a flush.
 
 A node that leaves the cluster serves its clients until it has heard that it is out of the table, and has stopped. So
 while it has a link to them, for `LAST_MS` at most, the config group keeps it as a learner, and the shards' leaders tell
@@ -76,6 +77,7 @@ class LetsGo(Protocol):
     """A shard's replica at this node."""
 
     is_deaf: bool
+    lets_go: bool
 
     def let_go(self) -> None: ...
 
@@ -361,7 +363,9 @@ class Placing:
             record = node.config.table.shards.get(group)
             if record is None or group in self._letting_go:
                 continue
-            if self._has_too_much(side, record):
+            if side.replica.lets_go:
+                side.stir()  # what it waits for may be over
+            elif self._has_too_much(side, record):
                 self._ask_for_newest(side)
             elif node.id in record.left:
                 self._letting_go.add(group)

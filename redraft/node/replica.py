@@ -139,7 +139,8 @@ class Replica:
         self._last_input_ns = 0
         self._ownership, self._conf = shard.keyspace.ownership, shard.applied.conf
         """The shard's slots and members when the map of slots followed them last."""
-        self._lets_go = False
+        self.lets_go = False
+        """Whether it lets go of all that it has as soon as it can. That is not taken back."""
         self.is_deaf = False
         """Whether it takes nothing from other members, since it may be about to let go of all that it has."""
         self._applied_ms = -1
@@ -193,7 +194,7 @@ class Replica:
         `entries_first` see `Node.drive_raft`."""
         node = self._node
         shard, raft = self._shard, self._shard.raft
-        if self._lets_go and not (node.flusher.uses_image() or node.reads_snapshot or raft.installs):
+        if self.lets_go and not (node.flusher.uses_image() or node.reads_snapshot or raft.installs):
             self._let_go()
         self.propose()
         self._is_behind = False
@@ -294,14 +295,14 @@ class Replica:
 
     def let_go(self) -> None:
         """Others hold the shard: let go of what is here, once nothing is being made durable or read in a thread."""
-        self._lets_go = True
+        self.lets_go = True
         self._node.stir()
 
     def _let_go(self) -> None:
-        self._lets_go = self.is_deaf = False
         log.info("shard %d: this node was taken out, and lets go of what it had", self._shard.group)
         self._node.memory.let_go(self._shard.group, self._shard.raft)
         self._replace(self._node.flusher.clear)
+        self.lets_go = self.is_deaf = False
 
     def _install(self, meta: SnapshotMeta) -> None:
         log.info("shard %d: the snapshot of entry %d is installed", self._shard.group, meta.index)

@@ -18,7 +18,7 @@ from redraft.keyspace.library import sha1
 from redraft.node.balance import Balance
 from redraft.node.forwarded import ForwardedRequest
 from redraft.node.peers import Frame, Request, decode_frame
-from redraft.node.placing import TELL_AGAIN_TICKS
+from redraft.node.placing import LOOK_TICKS, TELL_AGAIN_TICKS
 from redraft.node.resting import LEAST_IDLE_TICKS
 from redraft.node.standing import Remembered
 from redraft.node.switch import LEADERS_MS
@@ -1287,3 +1287,32 @@ def test_copies_of_all_directories_are_said_to_lose_something_only_if_nobody_rem
         run(fleet, 4000)
     assert say(fleet, fleet[1].connect(), "INCR a") == [2]
     assert ("most voters of shard 2 may have forgotten" in fleet[2].node.memory.status()) is at_once
+
+
+def test_a_node_that_is_given_a_shard_while_it_waits_to_let_go_of_it_keeps_what_it_acknowledges(fleet: Fleet) -> None:
+    """It was put back to when it had the shard, and a flush of that takes long."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    run(fleet, 1000)
+    put_back = fleet[3].copy()
+    assert move(fleet, 2, 1, 4) == b"OK"
+    run(fleet, 3000)
+    fleet.kill(3)
+    put_back()
+    fleet.start(3)
+    side, key = fleet[3].node.sides[1], next(key for key in KEYS if place(fleet, key) == 1)
+    with mock.patch.object(side.flusher, "uses_image", return_value=True):
+        run(fleet, 10_000)
+        assert side.replica.is_deaf
+        client = fleet[1].connect()
+        with deaf(fleet[3].node.config.raft):  # it asks for the newest table once more, behind this change
+            client.ask("REDRAFT REPLICAS 2 3")
+            run(fleet, 2 * LOOK_TICKS * RAFT_TICK_MS)
+        run(fleet, 3000)
+        writer = fleet[1].connect()
+        writer.ask(f"SET {key} acknowledged")
+        assert answers(fleet, writer) == [b"OK"]
+    side.stir()
+    run(fleet, 5000)
+    assert holders(fleet, 1) == [3]
+    assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"acknowledged"]

@@ -2,6 +2,8 @@
 
 By that copy it is a voter of groups that have gone on without it, perhaps their only one. Those who hold the shards now
 remember none of its promises, since it has let go. `forgetting_chaos` puts no disk back then.
+
+At times its flushes take long then, and it is given a shard again while it waits to let go of it.
 """
 
 from __future__ import annotations
@@ -10,9 +12,11 @@ from collections.abc import Callable, Set
 from typing import TYPE_CHECKING
 
 from redraft.ids import GroupId
+from sim import long_jobs
 from sim.asking import Asking
 from sim.events import MS, SECOND
 from sim.occasions import Occasions
+from sim.switches import is_had
 
 if TYPE_CHECKING:
     from redraft.raft.messages import ConfState
@@ -27,6 +31,8 @@ FIRST_SEED = 463_716
 LOOK_NS = 500 * MS
 WATCH_NS = 15 * SECOND
 """How long a machine is given to let go of its shards."""
+GLANCE_NS = 20 * MS
+"""Between two looks whether a machine is about to let go."""
 
 
 class FormerHolders(Occasions):
@@ -77,6 +83,31 @@ class FormerHolders(Occasions):
         machine.disk.born_ns += 1
         self._chaos.injected["is_former_holder"] = self._chaos.injected.get("is_former_holder", 0) + 1
         self._chaos.restart_later(machine, SECOND)
+        is_known = self._cluster.seed >= long_jobs.FIRST_SEED or is_had("long_jobs", is_drawn=False)
+        if is_known and self._random.random() < 0.5:
+            self._give_back(machine)
+
+    def _give_back(self, machine: Machine) -> None:
+        """Give a machine the shards that it is about to let go of, while a flush keeps it from that."""
+        cluster, events = self._cluster, self._cluster.events
+        until_ns, given = events.now_ns + WATCH_NS, set[GroupId]()
+        long_jobs.slow_down_jobs(machine)
+
+        def glance(_: object) -> None:
+            if self._chaos.stopped or events.now_ns >= until_ns:
+                return
+            others = [node for node in cluster.members() if node != machine.id]
+            for side in machine.node.sides if machine.running and len(others) >= cluster.copies - 1 else ():
+                group = side.shard.group
+                if side.shard.raft.is_told_out and not side.shard.raft.conf.is_unknown and not side.replica.is_deaf:
+                    long_jobs.flush(machine)
+                elif side.replica.is_deaf and group not in given and self._random.random() < 0.03:
+                    given.add(group)
+                    nodes = sorted([machine.id, *self._random.sample(others, cluster.copies - 1)])
+                    Asking(cluster, machine, ("REDRAFT", "REPLICAS", int(group), *nodes))
+            events.after(GLANCE_NS, glance)
+
+        glance(None)
 
 
 def _held(machine: Machine) -> dict[GroupId, ConfState]:

@@ -171,7 +171,8 @@ class Invariants:
     def let_go(self, machine: Machine, group: GroupId) -> None:
         """A node was taken out of a shard's group, and its member begins anew with nothing."""
         record = machine.node.config.table.shards[group]
-        holders = {*record.replicas, *record.leaving}
+        # A node may be given the shard while it waits to let go, as long as it takes no entries.
+        holders = () if machine.side(group).replica.is_deaf else (*record.replicas, *record.leaving)
         require(machine.id not in holders, f"node {machine.id} lets go of shard {group}, which it is to hold")
         conf = self.groups[group].conf_of_commit
         require(not conf.is_voter(machine.id), f"node {machine.id} lets go of shard {group}, and votes in its group")
@@ -213,6 +214,9 @@ class Invariants:
     def message(self, machine: Machine, group: GroupId, message: AnyMessage) -> None:
         """One of Raft's messages leaves."""
         if isinstance(message, AppendReply):
+            if group != CONFIG_GROUP and (replica := machine.side(group).replica).lets_go and not replica.is_deaf:
+                record = machine.node.config.table.shards[group]
+                require(machine.id not in record.replicas, f"node {machine.id} takes entries that it will let go of")
             if not message.rejected and self.acknowledged_is_durable:
                 durable = machine.disk.kept[group]
                 require(

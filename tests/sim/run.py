@@ -27,6 +27,7 @@ from sim.image_chaos import ImageChaos
 from sim.keepsakes import Keepsakes
 from sim.lagging import LaggingReplicas
 from sim.log_chaos import LogChaos, LostEntriesChaos
+from sim.long_jobs import LongJobs
 from sim.long_scripts import LongScripts
 from sim.narrow_changes import NarrowChanges
 from sim.occasions import Occasions
@@ -192,6 +193,7 @@ class Run:
             Crowds(self.clients, self.chaos, has_them=not (self.chaos.evicts or beyond_disks)),
             NarrowChanges(self.clients, self.chaos, has_them=not beyond_disks),
             FormerHolders(self.clients, self.chaos, has_them=not beyond_disks),
+            LongJobs(self.clients, self.chaos),
         ]
 
     def go(self, virtual_ns: int) -> None:

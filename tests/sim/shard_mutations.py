@@ -30,6 +30,9 @@ OF_SHARDS = (
     Mutation("let-go-in-words", "a node says that it has let go of a shard, and has not", (
         ("node/placing.py", "if self._has_too_much(side, record):", "if False:"),
     ), shards=2, copies=3),
+    Mutation("hears-before-it-lets-go", "a node takes entries of a shard again while it waits to let go of it", (
+        ("node/placing.py", "if side.replica.lets_go:", "if False:"),
+    ), shards=2, copies=1, only="former_holder long_jobs"),
     Mutation("only-voter-goes-on", "a node that is put back to when it alone held a shard leads it at once", (
         ("node/memory.py", "return raft.is_alone and self._node.config.raft.is_alone", "return raft.is_alone"),
     ), shards=2, copies=1, only="former_holder"),
