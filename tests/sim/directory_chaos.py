@@ -140,6 +140,10 @@ class DirectoryChaos:
                 cluster.events.after(SECOND, end)
                 return
             self.copied = None
+            if twin.up and all(each.outcast for each in others):
+                # All who could have told it have left the cluster meanwhile. It waits for them, and must not lead.
+                require(all(raft.leader is None for _, raft in twin.rafts()), f"a copy of node {machine.id} leads")
+                twin.kill(power=False)
             require(not twin.up, f"a copy of the directory of node {machine.id} still runs beside it")
             stays = not machine.outcast or machine.id not in cluster.members()
             require(stays, f"node {machine.id} has given way to a copy of its directory")
