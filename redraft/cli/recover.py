@@ -13,7 +13,7 @@ from pathlib import Path
 from redraft.cli.offline import confirm, members
 from redraft.cli.parser import Parser
 from redraft.errors import DirectoryInUseError, UserError
-from redraft.ids import CONFIG_GROUP, GroupId
+from redraft.ids import GroupId
 from redraft.server import survivors
 from redraft.server.recovery import Survivor, complete_recovery, look, recover, shards_elsewhere
 from redraft.server.restoring import require_empty
@@ -71,26 +71,30 @@ def _unite(paths: list[Path], new: Path, *, yes: bool) -> int:
         print(TOGETHER, end="")
         confirm(CONFIRMATION, yes=yes)
         survivors.unite(chosen, images, new)
-    if any(group != CONFIG_GROUP and group not in images for group in chosen):
+    if not all(image.is_whole for image in images.values()):
         print(_repair_first(new))
     print(f"start it with: redraft server --dir {new}")
     print("it needs the options that the old nodes had, and new nodes come to it with --join HOST:PORT")
     return 0
 
 
-def _origin(shard: GroupId, log: survivors.Remains | None, image: survivors.Remains | None) -> str:
+def _origin(shard: GroupId, log: survivors.Remains | None, image: survivors.ChosenImage | None) -> str:
     """Whose log a shard gets, and whose image."""
-    if log is None:
+    if log is None or image is None:
         return "nobody has it, and it will be empty"
     term, last = log.end(shard)
     told = f"from {log.directory.path}, whose log ends with entry {last} of term {term}"
-    if image is None:
+    if not image.is_whole:
         return f"{told}; its image is damaged, and no other can take its place: a repair may cost keys"
-    return told if image is log else f"{told}; its image is damaged, and that of {image.directory.path} takes its place"
+    if image.survivor is None:
+        return f"{told}; its image is damaged, but the log has all that was in it"
+    if image.survivor is not log:
+        return f"{told}; its image is damaged, and that of {image.survivor.directory.path} takes its place"
+    return told
 
 
 def _repair_first(path: Path) -> str:
-    return f"an image is damaged, so no node starts on it before: redraft repair {path}"
+    return f"an image is damaged; before you start the node, run: redraft repair {path}"
 
 
 def _recover(path: Path, *, yes: bool) -> int:

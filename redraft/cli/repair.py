@@ -99,6 +99,10 @@ def _require_alone(directory: StoppedDirectory, scratch: Path) -> None:
 def _report(directory: StoppedDirectory, found: Found) -> str:
     lines = [f"node {directory.identity.node_id} of cluster {directory.identity.cluster_id}, {directory.path}"]
     lines += [f"damaged: {sentence}" for sentence in found.damage]
+    lines += [
+        f"damaged: the image of shard {group}: a start reads its keys from the log, so nothing of it is lost"
+        for group in found.replayed
+    ]
     for group, image in found.images.items():
         lines += [_lost_keys(group, image.keyspace, lost) for lost in image.lost_keys]
     for group, hole in found.lost_entries:
@@ -107,6 +111,7 @@ def _report(directory: StoppedDirectory, found: Found) -> str:
     lines += [
         f"kept: {image.keys} keys of shard {group} as of entry {image.applied_index}"
         for group, image in found.images.items()
+        if group not in found.replayed
     ]
     lines += [
         f"kept: {count} entries of group {group}'s log, which ends with entry {last}"

@@ -80,11 +80,14 @@ class Found(NamedTuple):
     entries: dict[GroupId, tuple[int, Index]]
     """How many entries of the log were kept, by group, and the last one."""
     lost_entries: list[tuple[GroupId, Hole]]
+    replayed: list[GroupId]
+    """The shards whose damaged image is left out, since the log has all that was in it."""
 
     @property
     def is_whole(self) -> bool:
         """Whether nothing was damaged."""
-        return not (self.damage or self.lost_entries or any(image.lost_keys for image in self.images.values()))
+        has_lost_keys = any(image.lost_keys for image in self.images.values())
+        return not (self.damage or self.lost_entries or self.replayed or has_lost_keys)
 
 
 def members_of(directory: StoppedDirectory, scratch: Path) -> set[NodeId]:
@@ -132,7 +135,7 @@ def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> Found:
     """Make the directory `new` of what can be read of `old`; it is durable, and a node starts from it. Raises
     StorageError, and UserError where it cannot be told which shard owns which slots."""
     identity, groups = old.identity, shard_groups(old.identity)
-    found = Found([], {}, {}, [])
+    found = Found([], {}, {}, [], [])
     damage = found.damage
     refusal = _refusal(old.path / "log")
     with ExitStack() as stack:
@@ -157,7 +160,7 @@ def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> Found:
         for group in groups:
             state, point = states[group], _point(old, group, damage)
             if point is not None and _has_all(log, state, point) and _has_lost_keys(old, group):
-                damage.append(f"the image of shard {group}: the log has all that it had, so nothing of it is lost")
+                found.replayed.append(group)
                 point = None
             base = state.start
             if point is not None and point.applied.index > base.index:

@@ -9,7 +9,7 @@ SHUTDOWN, DEBUG RELOAD). It goes through three phases:
          → idle      (the log up to the image's index, less a margin for slow followers, is let go)
 
 The image may turn out to be damaged while the node runs: when a flush enters it, when it is copied for another node, or
-read (DEBUG RELOAD, DEBUG DIGEST). What is in memory is not touched by that, nor is the log. So the node says so, has
+read (REDRAFT DIGEST, a backup). What is in memory is not touched by that, nor is the log. So the node says so, has
 another node lead if one can, and its next flush writes all keys to a new image, which is read once before it takes the
 place of the damaged one. If that is damaged as well, the disk is of no use: the node stops.
 
@@ -240,9 +240,11 @@ class Flusher:
             try:
                 found.append(compute())
             except DamagedDataError as error:
-                found.append(error)
+                # Its text alone: its traceback would keep the image's iterators, and so the image, open.
+                found.append(DamagedDataError(str(error)))
 
         def on_computed() -> None:
+            self._node.visit()  # the shard may have begun to rest
             self._digests -= 1
             if isinstance(found[0], DamagedDataError):
                 self.on_image_damaged(found[0])

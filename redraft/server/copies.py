@@ -188,17 +188,18 @@ class Copies:
             await flushed.wait()
 
     async def _copy(self, group: GroupId, directory: Path) -> None:
-        """Copy a shard's image, and see that the copy is whole. Raises StorageError."""
-        copy = partial(self._storages[group].checkpoint, directory)
+        """Copy a shard's image, and see that the copy is whole, and is of a replica: the node may have let go of the
+        shard while it waited for the flush. Raises StorageError."""
+        copy, meta = partial(self._storages[group].checkpoint, directory), None
         try:
-            await trio.to_thread.run_sync(copy)
-            return
+            meta = await trio.to_thread.run_sync(copy)
         except DamagedDataError as error:
-            for side in self._node.sides:
-                if side.shard.group == group:
-                    side.flusher.on_image_damaged(error)
-        await self._flush([group])
-        await trio.to_thread.run_sync(copy)
+            self._node.sides[group - FIRST_SHARD_GROUP].flusher.on_image_damaged(error)
+        if meta is None:  # not within the handler, where the error keeps the first copy's files open
+            await self._flush([group])
+            meta = await trio.to_thread.run_sync(copy)
+        if not meta.conf.has(self._node.id):
+            raise StorageError(f"this node has nothing of shard {group} now: ask again")
 
     async def _send(self, session: Session, pieces: Iterator[bytes]) -> None:
         """Send what there is, each piece when the last one was taken. Raises StorageError."""

@@ -69,6 +69,8 @@ async def send_snapshot(node: Side, reactor: Reactor, storage: DiskShardStorage,
     """Bring a snapshot of a shard to a node and have it installed there. Returns whether it has arrived. `node` is this
     one's side of that shard; the caller removes the other node from its `needed_behind` and `sending_snapshots`."""
     directory = storage.image.path.parent / f"sending-{peer}"
+    # The log after it is needed until the other node has caught up, and a flush may end while the copy is read.
+    node.flusher.needed_behind[peer] = node.shard.flushed
     try:
         try:
             contents = await trio.to_thread.run_sync(_take, storage, directory, node.shard.group)
@@ -76,8 +78,6 @@ async def send_snapshot(node: Side, reactor: Reactor, storage: DiskShardStorage,
             # What is sent is read first, or a node that joins is sent the damage again and again.
             node.flusher.on_image_damaged(error)
             raise
-        # The log after it is needed until the other node has caught up; a later flush lets go of it.
-        node.flusher.needed_behind[peer] = contents.meta.index
         log.info("node %d is sent a snapshot of entry %d", peer, contents.meta.index)
         address, context = node.members.address(peer), reactor.peer_context()
         with trio.fail_after(GREETING_SECONDS):

@@ -8,18 +8,18 @@ they are.
 
 Where that image is damaged, another survivor's takes its place if the two logs have an entry in common from which the
 best one goes on. Two logs with one entry in common agree on all entries before it (Raft's log matching), so nothing is
-lost.
+lost. Nor is it where the best log begins with its first entry: that needs no image.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import chain, takewhile
 from pathlib import Path
 from typing import NamedTuple
 
-from redraft.errors import UserError
+from redraft.errors import DamagedDataError, UserError
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, Index, NodeId
 from redraft.raft.messages import ConfState, Entry
 from redraft.server.recovery import SCAN_BYTES, shards_elsewhere
@@ -36,10 +36,11 @@ class Remains(NamedTuple):
     directory: DataDirectory
     store: LogStore
     images: dict[GroupId, Image]
+    """An image that is too damaged to be opened is missing."""
 
     def groups(self) -> set[GroupId]:
         """The groups that it has something of."""
-        return {CONFIG_GROUP, *self.images} - {*shards_elsewhere(self.directory, self.store)}
+        return {CONFIG_GROUP, *shard_groups(self.directory.identity)} - {*shards_elsewhere(self.directory, self.store)}
 
     def end(self, group: GroupId) -> tuple[int, int]:
         """The term and the index of a log's last entry: the higher of two has more."""
@@ -67,11 +68,15 @@ class Remains(NamedTuple):
 
     def shard(self, group: GroupId) -> RestoredShard:
         """All that there is of a shard."""
-        image, entries = self.images[group], self.entries(group, self.flushed(group))
+        image = self.images[group]
         if image.meta() is None:
-            return RestoredShard(group, (), entries, self.first_conf(group))
+            return self.shard_without_image(group)
         files = [(path.name, path) for path in sorted(image.path.iterdir()) if path.name != "LOCK"]
-        return RestoredShard(group, files, entries)
+        return RestoredShard(group, files, self.entries(group, self.flushed(group)))
+
+    def shard_without_image(self, group: GroupId) -> RestoredShard:
+        """A shard's log, which must begin with its first entry."""
+        return RestoredShard(group, (), self.entries(group, Index(0)), self.first_conf(group))
 
     def joint(self, group: GroupId, best: Remains) -> Index:
         """The first entry behind which the log of `best` could go on from this image and log."""
@@ -97,7 +102,8 @@ def opened(path: Path) -> Iterator[Remains]:
         store, images = LogStore.of(directory), dict[GroupId, Image]()
         try:
             for group in shard_groups(directory.identity):
-                images[group] = open_shard(directory, store, group).image
+                with suppress(DamagedDataError):  # `choose_images` does without it, or says that it cannot
+                    images[group] = open_shard(directory, store, group).image
             yield Remains(directory, store, images)
         finally:
             for image in images.values():
@@ -123,30 +129,46 @@ def choose(survivors: Sequence[Remains]) -> dict[GroupId, Remains]:
     }
 
 
-def choose_images(chosen: Mapping[GroupId, Remains], survivors: Sequence[Remains]) -> dict[GroupId, Remains]:
-    """The survivor whose image each shard begins with: the chosen one, unless its image is damaged. A shard of which no
-    whole image fits is missing. Slow, since it reads the images. Raises StorageError."""
-    found: dict[GroupId, Remains] = {}
-    for group, best in chosen.items():
-        if group == CONFIG_GROUP:
-            continue
-        others = (each for each in survivors if each is not best and group in each.groups())
-        for each in chain([best], (each for each in others if each.leads_to(group, best))):
-            if each.images[group].is_whole():
-                found[group] = each
-                break
-    return found
+class ChosenImage(NamedTuple):
+    """The image that a shard begins with."""
+
+    survivor: Remains | None
+    """Whose it is; None where the log alone has everything."""
+    is_whole: bool = True
 
 
-def unite(chosen: Mapping[GroupId, Remains], images: Mapping[GroupId, Remains], path: Path) -> None:
-    """Make the directory of a new cluster's only node of the logs and the images that were chosen. A shard without a
-    whole image gets the damaged one, for a repair. Raises UserError, StorageError."""
+def choose_images(chosen: Mapping[GroupId, Remains], survivors: Sequence[Remains]) -> dict[GroupId, ChosenImage]:
+    """The image of each shard. Slow, since it reads them. Raises UserError, StorageError."""
+    return {group: _choose_image(group, best, survivors) for group, best in chosen.items() if group != CONFIG_GROUP}
+
+
+def _choose_image(group: GroupId, best: Remains, survivors: Sequence[Remains]) -> ChosenImage:
+    """The image beside the best log, or another that fits it, or none; the damaged one only as the last resort."""
+    for each in (best, *(each for each in survivors if each is not best and group in each.groups())):
+        if group in each.images and each.leads_to(group, best) and each.images[group].is_whole():
+            return ChosenImage(each)
+    if not best.store.group(group).start.index:
+        return ChosenImage(None)
+    if group not in best.images:
+        raise UserError(
+            f"redraft: the image of shard {group} in {best.directory.path} cannot be opened, and no other can take its"
+            " place. Leave that directory out, which loses what only it has, or restore a backup"
+        )
+    return ChosenImage(best, is_whole=False)
+
+
+def unite(chosen: Mapping[GroupId, Remains], images: Mapping[GroupId, ChosenImage], path: Path) -> None:
+    """Make the directory of a new cluster's only node of the logs and the images that were chosen. Raises UserError,
+    StorageError."""
+
+    def shard(group: GroupId) -> RestoredShard:
+        if (best := chosen.get(group)) is None:
+            return RestoredShard(group, (), ())
+        if (survivor := images[group].survivor) is None:
+            return best.shard_without_image(group)
+        return survivor.shard_with_log_of(group, best)
+
     config = chosen[CONFIG_GROUP]
     count = max(each.directory.identity.shards for each in chosen.values())
-    shards = [
-        images.get(group, chosen[group]).shard_with_log_of(group, chosen[group])
-        if group in chosen
-        else RestoredShard(group, (), ())
-        for group in map(GroupId, range(FIRST_SHARD_GROUP, FIRST_SHARD_GROUP + count))
-    ]
+    shards = [shard(GroupId(FIRST_SHARD_GROUP + place)) for place in range(count)]
     restore(path, config.first_conf(CONFIG_GROUP), [*config.entries(CONFIG_GROUP, Index(0))], shards)

@@ -13,6 +13,7 @@ from redraft.cluster.changes import Place
 from redraft.cluster.config_group import decode_proposal
 from redraft.cluster.slot_moves import MoveSlots
 from redraft.cluster.table import Table
+from redraft.errors import DamagedDataError
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
 from redraft.keyspace.library import sha1
 from redraft.node.balance import Balance
@@ -1316,3 +1317,23 @@ def test_a_node_that_is_given_a_shard_while_it_waits_to_let_go_of_it_keeps_what_
     run(fleet, 5000)
     assert holders(fleet, 1) == [3]
     assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"acknowledged"]
+
+
+def test_a_digest_that_finds_damage_when_its_shard_has_come_to_rest_is_answered() -> None:
+    fleet = fleet_of_singles()
+    world, side = fleet[2], fleet[2].node.sides[1]
+    run(fleet, 1000)
+    client = world.connect()
+    with mock.patch.object(side.flusher._storage, "digest", return_value=mock.Mock(side_effect=DamagedDataError("it"))):
+        client.ask("REDRAFT DIGEST 2")
+        while not side.flusher._digests:
+            world.run_jobs()
+            fleet.pass_time(RAFT_TICK_MS)
+    with mock.patch.object(world, "run_jobs"):
+        fleet.pass_time(30_000)
+    assert side.rests
+    assert not side.is_visited
+    for _ in range(10):
+        world.run_jobs()
+        fleet.pass_time(RAFT_TICK_MS)
+    assert [reply[0] for reply in client.replies()] == [b"applied-index"]

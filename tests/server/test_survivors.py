@@ -130,3 +130,29 @@ def test_a_single_survivor_with_a_damaged_image_is_warned(tmp_path: Path) -> Non
     status, said = redraft("recover", "--dir", one, "--yes")
     assert (status, "Its image of shard 1 is damaged" in said) == (0, True), said
     assert f"redraft repair {one}" in said
+
+
+def test_a_log_that_has_all_from_its_first_entry_needs_no_image(tmp_path: Path) -> None:
+    one = with_image(survivor(tmp_path / "n1", 1, {FIRST: (9, 1), SECOND: (1, 1)}), 6, is_damaged=True)
+    two = with_image(survivor(tmp_path / "n2", 2, {FIRST: (8, 1), SECOND: (1, 1)}), 6, is_damaged=True)
+    status, said = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
+    assert (status, "repair" in said) == (0, False), said
+    with opened(tmp_path / "new") as new:
+        assert [*new.entries(FIRST, new.flushed(FIRST))][:9] == entries(FIRST, 9, 1)
+
+
+@pytest.mark.parametrize("broken", [(1,), (2,), (1, 2)])
+def test_an_image_that_cannot_be_opened_is_damaged_like_any(tmp_path: Path, broken: tuple[int, ...]) -> None:
+    ends = {FIRST: (9, 1), SECOND: (1, 1)}
+    one, two = (with_image(survivor(tmp_path / f"n{node}", node, ends), 6, log_start=5) for node in (1, 2))
+    for node in broken:
+        (file,) = (tmp_path / f"n{node}" / "shard-1" / "image").glob("*.sst")
+        file.write_bytes(file.read_bytes()[:-8] + bytes(8))
+    status, said = redraft("recover", "--dir", one, "--dir", two, "--to", tmp_path / "new", "--yes")
+    if len(broken) == 1:
+        assert status == 0, said
+        with opened(tmp_path / "new") as new:
+            assert len([*new.images[FIRST].items()]) == 1
+    else:
+        assert (status, "cannot be opened, and no other can take its place" in said) == (1, True), said
+        assert not (tmp_path / "new").exists()

@@ -316,3 +316,23 @@ def test_a_damaged_image_costs_nothing_where_the_log_has_all_from_its_first_entr
     status, said = repair(tmp_path / "data", "--yes")
     assert (status, "lost: " in said, "nothing of it is lost" in said) == (0, False, True), said
     assert keys_of(open_node(tmp_path / "data")) == {*range(KEYS)}
+
+
+def test_an_image_that_the_log_makes_up_for_does_not_hide_that_its_last_entry_is_lost(
+    repair: Callable[..., Any], open_node: Callable[..., Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(log_store, "RECYCLED_LOG_FILES", 0)
+    node = open_node(tmp_path / "data")
+    for number in range(100):
+        node.call(b"SET", b"key%03d" % number, value(number))
+    node.flush()
+    node.close()
+    node = open_node(tmp_path / "data")
+    node.call(b"SET", b"last", b"x" * 100_000)
+    node.store.write([GroupUpdate(FIRST_SHARD_GROUP, node.store.group(FIRST_SHARD_GROUP).hard_state, [])])
+    node.store.sync()
+    killed = Path(shutil.copytree(tmp_path / "data", tmp_path / "killed"))
+    node.close()
+    flip(max((killed / "log").glob("*.log")), 0.5)
+    flip(next((killed / IMAGE).glob("*.sst")), 0.3)
+    assert "they are lost" in repair(killed, "--yes")[1]

@@ -229,11 +229,15 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) > 2:
         shards = len(node.sides)
         node = node.sides[parse.integer_in(argv[2], 1, shards, f"ERR the shards are 1 to {shards}") - 1]
+    nothing = f"ERR this node has nothing of shard {node.shard.group}"
     if not node.shard.is_held:
-        raise CommandError(f"ERR this node has nothing of shard {node.shard.group}")
+        raise CommandError(nothing)
 
     def on_computed(found: ImageDigest) -> None:
         applied = found.point.applied
+        if not applied.conf.has(node.id):  # it has let go of the shard meanwhile
+            node.desk.unblock(session, CommandError(nothing))
+            return
         pairs: list[tuple[Any, Any]] = [(b"applied-index", applied.index), (b"applied-term", applied.term)]
         pairs += [(b"keys", found.keys), (b"digest", found.sha256.encode())]
         node.desk.unblock(session, Map(pairs))
