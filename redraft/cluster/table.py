@@ -384,6 +384,11 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         """The newest feature level that all nodes know, as they have announced."""
         return min((record.level for record in self.nodes.values()), default=FIRST)
 
+    def may_rise_to(self, level: int) -> bool:
+        """Whether no node is known to keep the cluster below a feature level. A founder that has announced nothing yet
+        does so only once it is to leave."""
+        return all(each.level >= level for each in self.nodes.values() if each.incarnation or each.leaving)
+
     def find(self, incarnation: str) -> NodeId | None:
         """The node whose directory has an incarnation."""
         for node, record in self.nodes.items():

@@ -98,6 +98,11 @@ def _decode_lives(lives: bytes) -> Lives:
         raise DamagedDataError(f"what this node kept of its starts is damaged: {error}") from error
 
 
+def _names(told: GroupStanding, node: NodeId) -> bool:
+    """Whether a member of a group takes a node for one of its voters."""
+    return node in told.voters and not told.has_left
+
+
 class Memory:
     """What one node has promised, and what it has forgotten of that."""
 
@@ -265,7 +270,9 @@ class Memory:
 
     def _hear_of_itself(self, sender: NodeId, told: GroupStanding, raft: RaftNode) -> None:
         """Check whether another node remembers more of this node's promises than this node has."""
-        if not raft.conf.is_unknown and has_forgotten(self._lives.starts, told.group, told.of_you):
+        # One that has nothing of the group may have let go of it, unless it has been made a voter again since.
+        is_member = not raft.conf.is_unknown or (_names(told, raft.id) and told.of_you.position > raft.had)
+        if is_member and has_forgotten(self._lives.starts, told.group, told.of_you):
             if not self._is_by_itself(raft) and is_overtaken(self._lives.starts, told.of_you):
                 self._follow_later_life(told.of_you.newest().number)
             self._forget(GroupId(told.group), raft, told.of_you.as_of_newest(), f"node {sender} remembers")
@@ -358,7 +365,7 @@ class Memory:
     def _is_needed(self, group: GroupId, raft: RaftNode) -> bool:
         """Whether a group of which this node has nothing counts on its vote: the disk is from before it was given the
         shard. A leader would send it the shard, but there may be none without that vote."""
-        is_named = any(raft.id in told.voters and not told.has_left for told in self._answers(group).values())
+        is_named = any(_names(told, raft.id) for told in self._answers(group).values())
         return is_named and not raft.has_live_leader()
 
     def _become_whole(self, group: GroupId) -> None:
@@ -391,7 +398,8 @@ class Memory:
             self._say_what_is_lost(group, floor, is_remembered=is_remembered)
         if not raft.has_recollected and group in self._lives.put_back:
             raft.hold_back(1)  # another copy of this member may have led until now, with a lease
-        raft.recollect(floor, term, may_stand=may_stand)
+        skips_term = not may_stand and self._lives.forgotten[group] != NEW
+        raft.recollect(floor, term, may_stand=may_stand, skips_term=skips_term)
 
     def _hearing(self, group: GroupId, raft: RaftNode) -> Hearing:
         """What other nodes have told of a group since they heard of this life."""

@@ -41,7 +41,7 @@ from redraft.errors import CommandError
 from redraft.ids import NO_NODE, GroupId, Index, NodeId, Term, group_name
 from redraft.levels import FIRST, REPLICAS, WITNESSES
 from redraft.node.rota import Rota
-from redraft.raft.errors import RaftError
+from redraft.raft.errors import ChangeInProgressError, RaftError
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange, changed, with_witnesses
 from redraft.raft.messages import ConfState
 from redraft.raft.progress import ProgressState
@@ -429,9 +429,9 @@ class Placing:
 
     def _is_in_line(self, raft: RaftNode, record: ShardRecord) -> bool:
         """Whether this node has nothing to do for a shard: its members match the table, which knows who has left, or
-        another node is responsible."""
+        another node is responsible. One that is yet to vote may lead the shard, and rest, before the next look."""
         if not raft.conf.is_voter(raft.id):
-            return True
+            return raft.id not in record.replicas and raft.id not in record.leaving
         leaving = {*record.leaving}.union(self._node.config.table.leaving().keys() & record.replicas)
         return not leaving and raft.conf == ConfState(voters=record.replicas)
 
@@ -528,6 +528,8 @@ class Placing:
         table = self._node.config.table
         if table.level >= WITNESSES:
             change = with_witnesses(raft.conf, change)
+        elif table.may_rise_to(WITNESSES) and with_witnesses(raft.conf, change) != change:
+            raise ChangeInProgressError("a voter is added once all nodes have announced their versions")
         version = max(table.version, side.shard.applied.table_version)
         return raft.change_members(structs.replace(change, context=b"%d" % version))
 

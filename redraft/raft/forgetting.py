@@ -11,8 +11,9 @@ acknowledged and does not have; or it drops entries itself that it cannot read (
 2. It takes entries as a learner would.
 3. When every other voter that can be known has told it how far its term and log go, in this *life* (since it last
    started; each voter has heard of this life before it tells), it *recollects*. It enters the highest of those terms,
-   in which it may have voted for anybody and so votes for nobody. From then on it votes only for a log as good as the
-   best of those logs, its *floor*. Its own log does not count, since nobody knows how that came about.
+   in which it may have voted for anybody and so votes for nobody; nor does it in the next one. From then on it votes
+   only for a log as good as the best of those logs, its *floor*. Its own log does not count, since nobody knows how
+   that came about.
 4. When its leader's entries have brought its log to the floor, and are durable here, it is *whole*: an ordinary
    member. So is one that was elected itself (see below), once it has committed an entry.
 
@@ -27,7 +28,9 @@ than a majority (else see below). So M has a member s that remembers e.
   e that legitimate leaders have made, and so has whoever is voted for.
 * No two leaders in a term. A vote that was forgotten and counts is with a candidate, which is one of those who were
   heard; it told of its term then, and the forgetful one votes in none up to that; or it had heard of the new life of
-  the forgetful one by then, and has dropped the vote.
+  the forgetful one by then, and has dropped the vote. Or the candidate votes by an entry that none of those has, and
+  was not heard. Then one of those has granted it a pre-vote, and so entered the term before the candidate's, or was in
+  that term when the lead was handed over: the vote is of the term that the forgetful one skips, or of an earlier one.
 * No acknowledgement counts that breaks a promise not to listen to older terms: those who lead in a later term by a
   forgotten vote were heard, so the forgetful one is in that term before it counts.
 
@@ -56,7 +59,7 @@ that is committed without the forgetful one; the others go on without both of th
 
 from __future__ import annotations
 
-from redraft.ids import NodeId
+from redraft.ids import NodeId, Term
 from redraft.raft.messages import Position
 
 
@@ -72,6 +75,8 @@ class Forgetting:
         """The log that a candidate must match, once this member has recollected."""
         self.may_stand = False
         """Whether this member may be a candidate although it is forgetful."""
+        self.skipped_term = Term(0)
+        """The term in which this member gives no vote while it is forgetful; 0 if there is none."""
         self.distrusted: dict[NodeId, bool] = {}
         """The other members that are forgetful; True for each that has said that it is aware of it."""
         self.promises: dict[NodeId, Position] = {}
@@ -116,3 +121,4 @@ class Forgetting:
         """This member is an ordinary one again."""
         self.forgetful = self.may_stand = False
         self.floor = None
+        self.skipped_term = Term(0)

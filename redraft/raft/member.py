@@ -509,15 +509,17 @@ class RaftNode:
         """Vote for nobody for so many election timeouts, and stand only if told to (`campaign`)."""
         self._promise.prolong(elections * self._config.election_ticks)
 
-    def recollect(self, floor: Position, term: Term, *, may_stand: bool) -> None:
+    def recollect(self, floor: Position, term: Term, *, may_stand: bool, skips_term: bool = False) -> None:
         """All voters that can be known were heard: none of them is in a later term than `term`, and `floor` is the end
-        of the best log. It may be told again, as they go on."""
+        of the best log. It may be told again, as they go on. `skips_term`: this member may have voted in the next term,
+        for a new voter of whom they do not know."""
         assert self.forgetful
         if not self.has_recollected:
             if term > self.term:
                 self._become_follower(term, NO_NODE)
             if self._vote == NO_NODE:
                 self._vote = self._config.id  # for nobody else: it may have had this member's vote already
+            self._forgetting.skipped_term = Term(term + 1 if skips_term else 0)
         self._forgetting.on_recollected(floor, may_stand=may_stand)
         self._following.look_whether_whole()
 
@@ -778,6 +780,9 @@ class RaftNode:
         granted = free and self._forgetting.counts_vote_of(message.sender) and self._is_good_log(message)
         # Who has nothing of the group votes only by a floor.
         granted = granted and (self.forgetful or not self.conf.is_unknown)
+        granted = granted and (message.pre or message.term != self._forgetting.skipped_term)
+        if granted and message.pre and message.term > self.term + 1:
+            self._become_follower(Term(message.term - 1), NO_NODE)  # no candidate is two terms ahead of its helpers
         if granted and not message.pre:
             self._vote = message.sender
             self._elapsed_ticks = 0

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from sim.machine import Machine
 
 ANSWER_NS = 600 * SECOND
+KEEPALIVE_NS = 20 * SECOND
+"""After so long TCP gives up a connection to a machine that is suspended (`server.stream`)."""
 PIECES = 3
 _LENGTH = struct.Struct("<I")
 
@@ -39,6 +41,7 @@ class SnapshotDial(PeerDial):
         fail: Callable[[str], None],
     ) -> None:
         self._image = image
+        self._receiver = machine.cluster.machines[to]
         self._brought = brought
         self._fail = fail
         super().__init__(machine, peer, to)
@@ -51,6 +54,11 @@ class SnapshotDial(PeerDial):
         for start in range(0, len(data), size):
             self.send(data[start : start + size])
         self.machine.later(ANSWER_NS, lambda: self.fail("no answer"))
+        self.machine.later(KEEPALIVE_NS, self._probe)
+
+    def _probe(self) -> None:
+        if self._receiver.stands_by:
+            self.fail("its machine does not answer")
 
     def answered(self, reply: Any) -> None:
         if not self.opened:
