@@ -1337,3 +1337,66 @@ def test_a_digest_that_finds_damage_when_its_shard_has_come_to_rest_is_answered(
         world.run_jobs()
         fleet.pass_time(RAFT_TICK_MS)
     assert [reply[0] for reply in client.replies()] == [b"applied-index"]
+
+
+def test_the_only_node_of_a_shard_ends_the_waits_that_it_finds_in_its_log_at_a_start() -> None:
+    """Else the next element would be popped for a client that is gone (seed 467141)."""
+    fleet = fleet_of_singles()
+    committed = fleet[2].node.sides[1].shard.raft.commit_index
+    assert say(fleet, fleet[2].connect(), "BLPOP {a}queue 0") == []
+    fleet.kill(2)
+    forget_commits(fleet[2].storages[GroupId(2)].log, committed)
+    fleet.start(2)
+    shard = fleet[2].node.sides[1].shard
+    with mock.patch("redraft.raft.leader.Leader.on_persisted"):  # as if its first fsync took long
+        run(fleet, 500)
+        assert shard.raft.leader is not None
+        assert shard.applied.index == committed
+    shard.raft.leader.on_persisted()
+    run(fleet, 1000)
+    assert say(fleet, fleet[2].connect(), "RPUSH {a}queue e", "LPOP {a}queue") == [1, b"e"]
+
+
+def test_one_of_two_voters_that_has_forgotten_nothing_but_its_shard_elects_the_other(fleet: Fleet) -> None:
+    """Its config log is as it was, so only what the other voter remembers of the shard tells it (seed 469969)."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    run(fleet, 2000)
+    key = next(key for key in KEYS if place(fleet, key) == 1)
+    with deaf(fleet[2].node.config.raft):
+        put_back = fleet[2].copy()
+        fleet[3].connect().ask("REDRAFT REPLICAS 2 2 3")
+        run(fleet, 3000)
+        assert fleet[2].node.sides[1].shard.raft.conf == ConfState(voters=(NodeId(2), NodeId(3)))
+        assert say(fleet, fleet[3].connect(), f"SET {key} v") == [b"OK"]
+        fleet.kill(2)
+    fleet.kill(3)
+    put_back()
+    fleet.start(2)
+    fleet.start(3)
+    run(fleet, 8000)
+    client = fleet[3].connect()
+    client.ask(f"APPEND {key} w")
+    assert answers(fleet, client) == [2]
+
+
+def test_a_new_voter_that_leads_and_rests_before_its_next_look_tells_who_has_left(fleet: Fleet) -> None:
+    """Seed 467996."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+        world.node.resting.patience_ticks = 0
+    run(fleet, 1000)
+    heir, leader = fleet[1].node, fleet[3].node.sides[1]
+    with mock.patch.object(fleet[3].node.placing, "_tell_who_left"):
+        with deaf(heir.sides[1].shard.raft):
+            fleet[3].connect().ask("REDRAFT REPLICAS 2 1 3")
+            run(fleet, 1000)
+        with mock.patch.object(heir.placing, "tick"):
+            run(fleet, 2000)
+            leader.leadership.hand_over(leader.shard.raft, heir.id)
+            run(fleet, 1000)
+    assert heir.sides[1].shard.raft.leader is not None
+    assert heir.sides[1].rests
+    assert heir.config.table.shards[GroupId(2)].leaving == (4,)
+    run(fleet, 3000)
+    assert heir.config.table.shards[GroupId(2)].leaving == ()

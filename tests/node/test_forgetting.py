@@ -10,14 +10,14 @@ from unittest import mock
 import pytest
 
 from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
-from redraft.levels import NEWEST
+from redraft.levels import NEWEST, WITNESSES
 from redraft.node.clock_words import ClockWord
 from redraft.node.peers import Peers
 from redraft.node.placing import Placing
 from redraft.raft.log import Gap
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
 from redraft.raft.messages import ConfState
-from support.fleet import Fleet, say
+from support.fleet import Fleet, deaf, say
 from support.shards import know_each_other
 
 
@@ -627,10 +627,52 @@ def test_one_of_two_voters_commits_nothing_with_a_third_of_whom_the_other_has_no
 def test_a_voter_is_added_at_once_while_a_node_is_of_a_version_that_knows_no_other_way() -> None:
     with mock.patch("redraft.node.placing.WITNESSES", NEWEST + 1):
         fleet, _ = two_voters_and_a_learner()
+        with mock.patch.object(Placing, "_place"):
+            fleet[2].node.members.incarnation = "announced"
+            fleet.pass_time(1000)
         fleet.cut(2)
         fleet[1].node.placing.look_soon()
         fleet.pass_time(100)
     assert fleet[3].node.shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+
+
+def test_a_new_cluster_adds_no_voter_without_witnesses_while_a_founder_has_not_announced_its_version() -> None:
+    """It is below the feature level for that only because it does not know better yet (seed 468636)."""
+    fleet = Fleet(3, auto_rebalance=False)
+    raft = fleet[1].node.shard.raft
+    with deaf(fleet[2].node.config.raft):
+        fleet.elect(1)
+        fleet.pass_time(500)
+        assert fleet[1].node.config.table.level < WITNESSES
+        raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(3)),), b"0"))
+        fleet.pass_time(2000)
+        assert raft.conf.learners == (3,)
+    fleet.pass_time(3000)
+    assert raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+
+
+def test_who_has_forgotten_a_vote_for_a_voter_of_whom_nobody_else_knows_gives_none_in_that_term() -> None:
+    """Seeds 468971 and 469557."""
+    fleet, _ = two_voters_and_a_learner()
+    put_back = fleet[1].copy()
+    write(fleet, "b", 10)
+    with mock.patch.object(Placing, "tick"):
+        fleet.pass_time(300)
+    fleet.cut(2)
+    fleet[1].node.placing.look_soon()
+    fleet.pass_time(100)
+    fleet[1].node.shard.raft.transfer_leader(NodeId(3))
+    fleet.pass_time(400)
+    voted = fleet[1].log.hard_state
+    assert voted.vote == 3
+    fleet.kill(3)
+    fleet.kill(1)
+    put_back()
+    fleet.heal()
+    fleet.start(1)
+    fleet.pass_time(10_000)
+    assert fleet[fleet.leader()].node.shard.raft.term > voted.term
+    read_all(fleet, "b", 10)
 
 
 def test_a_promotion_is_answered_when_the_next_change_can_be_made() -> None:

@@ -20,6 +20,8 @@ from redraft.raft.messages import (
     InstallSnapshot,
     Position,
     SnapshotMeta,
+    Vote,
+    VoteReply,
 )
 from support.memory_log import MemoryStorage
 
@@ -120,3 +122,15 @@ def test_a_leader_stays_while_a_forgetful_member_that_it_needs_catches_up(*, has
         raft.tick(100 * tick)
         raft.step(HeartbeatReply(FORGETFUL, LEADER, raft.term, 0))
     assert (raft.leader is None) == has_all
+
+
+def test_who_grants_a_pre_vote_enters_the_term_of_the_candidate() -> None:
+    """So a forgetful member that hears it knows that the election is of the next term at the latest."""
+    storage = MemoryStorage()
+    storage.start = SnapshotMeta(conf=ConfState(voters=(LEADER, FORGETFUL, OTHER)))
+    raft = RaftNode(RaftConfig(OTHER), storage, Index(0))
+    raft.step(Vote(NodeId(4), OTHER, Term(TERM + 1), Index(1), Term(1), pre=True))
+    ready = raft.ready()
+    assert ready.must_sync
+    assert ready.hard_state == HardState(TERM)
+    assert [each.granted for each in ready.messages if isinstance(each, VoteReply)] == [True]
