@@ -385,9 +385,8 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         return min((record.level for record in self.nodes.values()), default=FIRST)
 
     def may_rise_to(self, level: int) -> bool:
-        """Whether no node is known to keep the cluster below a feature level. A founder that has announced nothing yet
-        does so only once it is to leave."""
-        return all(each.level >= level for each in self.nodes.values() if each.incarnation or each.leaving)
+        """Whether all nodes know a feature level, but for founders that have announced nothing yet."""
+        return all(each.level >= level for each in self.nodes.values() if each.incarnation)
 
     def find(self, incarnation: str) -> NodeId | None:
         """The node whose directory has an incarnation."""

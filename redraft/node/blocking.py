@@ -208,9 +208,7 @@ class Blocking:
         shard = self._node.shard
         self._term = shard.raft.term
         self._keeps_places = self._node.table.level >= OLD_PLACES
-        leader = shard.raft.leader
-        has_applied_all = shard.raft.is_alone and leader is not None and shard.applied.index + 1 >= leader.first_index
-        if not has_applied_all or shard.keyspace.waiters.replicated():
+        if not (shard.raft.is_alone and shard.has_applied_earlier_terms()) or shard.keyspace.waiters.replicated():
             argv = [b"REDRAFT", b"UNBLOCK", b"ALL", b"%d" % shard.raft.term]
             shard.add_write(None, self._unblock_command, argv, 0)
 

@@ -137,6 +137,8 @@ class Leadership:
         self.changes = LeadChanges()
         self._gives_up = False
         """Whether this node has begun to hand the shard over since it leads."""
+        self._lacks_earlier = False
+        """Whether this leader has compared its settings before it had applied what earlier leaders have logged."""
         self._heir = NO_NODE
         """The node that shall lead the shard as soon as the scripts that wait here are proposed."""
         self._heir_waits_until_ns = 0
@@ -165,6 +167,9 @@ class Leadership:
             if takes_charge:
                 node.shard.present.set_clock(node.clocks.now_ms())
                 self.on_taking_charge()
+            if governs and self._lacks_earlier:
+                self._lacks_earlier = False
+                self._follow_settings()
         self.on_looked()
 
     def permission(self) -> Permission | None:
@@ -287,8 +292,13 @@ class Leadership:
         if leader_id == node.id:
             for tell in self.on_won:
                 tell()
-            self._follow_databases()
-            self.refresh_thresholds()
+            self._lacks_earlier = not node.shard.has_applied_earlier_terms()
+            self._follow_settings()
+
+    def _follow_settings(self) -> None:
+        """Log those of this leader's settings that the keyspace goes by, where they differ."""
+        self._follow_databases()
+        self.refresh_thresholds()
 
     def refresh_thresholds(self) -> None:
         """The leader or the feature level may have changed: log this node's thresholds if they differ."""

@@ -305,7 +305,7 @@ class Placing:
         """The config group's leader raises the feature level to the highest that all nodes support. It waits while a
         node that has left is still sent the group's log: that one would stop at a level that it does not know."""
         table = self._node.config.table
-        if any(map(self._node.members.is_gone, self._node.config.raft.conf.members())):
+        if self._has_gone_member():
             return
         if table.common_level() > table.level and not self._node.changes.pending():
             self._node.changes.ask(Rise(table.common_level()), self._log_refusal)
@@ -528,10 +528,20 @@ class Placing:
         table = self._node.config.table
         if table.level >= WITNESSES:
             change = with_witnesses(raft.conf, change)
-        elif table.may_rise_to(WITNESSES) and with_witnesses(raft.conf, change) != change:
+        elif self._waits_for_witnesses() and with_witnesses(raft.conf, change) != change:
             raise ChangeInProgressError("a voter is added once all nodes have announced their versions")
         version = max(table.version, side.shard.applied.table_version)
         return raft.change_members(structs.replace(change, context=b"%d" % version))
+
+    def _waits_for_witnesses(self) -> bool:
+        """Whether the cluster lacks the feature level `WITNESSES` only until its founders have announced their
+        versions. Nothing waits for that while a node leaves: the level may not rise before it is gone."""
+        table = self._node.config.table
+        return table.may_rise_to(WITNESSES) and not table.leaving() and not self._has_gone_member()
+
+    def _has_gone_member(self) -> bool:
+        """Whether the config group still has a node that is out of the table."""
+        return any(map(self._node.members.is_gone, self._node.config.raft.conf.members()))
 
     def _is_answered(self, raft: RaftNode) -> bool:
         """Whether this node leads a group, and a majority has answered it lately. To wait for a lease instead would be

@@ -55,6 +55,8 @@ something: else one that has would go on with it, without the one that remembers
 
 What this leaves out: a voter that never answers again keeps a forgetful one from being whole until it is removed, and
 that is committed without the forgetful one; the others go on without both of them as long as they are a majority.
+And a member that is whole skips no term any more, since that would delay a failover. So it may vote twice if the leader
+that has made it whole knows nothing of such a candidate either, and that one's election is still under way.
 """
 
 from __future__ import annotations

@@ -258,6 +258,11 @@ class Shard:
         """The batches whose effect is still to come, in order."""
         return [*self._in_flight, *self._closed, self.batch]
 
+    def has_applied_earlier_terms(self) -> bool:
+        """Whether this replica leads, and has applied all that earlier leaders have logged."""
+        leader = self.raft.leader
+        return leader is not None and self.applied.index + 1 >= leader.first_index
+
     def has_in_flight(self) -> bool:
         """Whether the log is still to tell what becomes of some batches."""
         return bool(self._in_flight)

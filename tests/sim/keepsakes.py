@@ -40,6 +40,7 @@ class Keepsakes:
         self._random = clients.cluster.random("keepsakes")
         self._written: dict[int, list[str]] = {}
         """The keepsakes that were acknowledged and are not taken back yet, by the number of their move."""
+        self._names: set[str] = set()
         self._stopped = False
 
     def start(self) -> None:
@@ -72,7 +73,9 @@ class Keepsakes:
         self._maybe_lag(move)
         for _ in range(FEW):
             key = name_in("keepsake", in_ranges(move.slots), self._random)
-            Asking(cluster, leader, ("SET", key, VALUE), partial(self._on_written, number, key))
+            if key not in self._names:  # one slot has few enough names for one to be drawn twice
+                self._names.add(key)
+                Asking(cluster, leader, ("SET", key, VALUE), partial(self._on_written, number, key))
 
     def _on_written(self, number: int, key: str, reply: Any) -> None:
         if not isinstance(reply, ReplyError):

@@ -180,7 +180,7 @@ MUTATIONS = (
          "        if old is None or not (old.size or old.dirty or old.dirty_strings):\n"),
     ), only="history"),
     Mutation("waits-not-ended", "a new leader does not end the waits that were begun under earlier ones", (
-        ("node/blocking.py", "if not shard.raft.is_alone or shard.keyspace.waiters.replicated():", "if False:"),
+        ("node/blocking.py", "shard.add_write(None, self._unblock_command, argv, 0)\n", "pass\n"),
     )),
     Mutation("log-cut-too-far", "the log is let go beyond the image", (
         ("node/flusher.py", "min([flushed - retained, ", "min([self._shard.applied.index, flushed + 3, "),
