@@ -9,6 +9,7 @@ from unittest import mock
 
 import pytest
 
+from redraft.cluster.changes import Admit, Change, Retire
 from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
 from redraft.levels import NEWEST, WITNESSES
 from redraft.node.clock_words import ClockWord
@@ -649,6 +650,49 @@ def test_a_new_cluster_adds_no_voter_without_witnesses_while_a_founder_has_not_a
         assert raft.conf.learners == (3,)
     fleet.pass_time(3000)
     assert raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+
+
+def fleet_without_a_founder() -> Fleet:
+    """Node 1 leads, and node 3 has never announced its version."""
+    fleet = Fleet(3, auto_rebalance=False)
+    fleet.kill(3)
+    fleet.elect(1)
+    fleet.pass_time(1000)
+    return fleet
+
+
+def change_table(fleet: Fleet, change: Change) -> None:
+    errors: list[object] = []
+    fleet[1].node.changes.ask(change, errors.append)
+    fleet.settle()
+    assert errors == [None]
+
+
+def admit(fleet: Fleet, node: int) -> None:
+    change_table(fleet, Admit(f"10.0.0.{node}:7000", f"incarnation {node}", NEWEST))
+    fleet.add(NodeId(node))
+    fleet[node].node.members.incarnation = f"incarnation {node}"
+    fleet.pass_time(5000)
+
+
+def test_no_removal_waits_behind_a_voter_that_waits_for_a_founder() -> None:
+    fleet = fleet_without_a_founder()
+    admit(fleet, 4)
+    admit(fleet, 5)
+    assert fleet[1].node.config.raft.conf.learners == (5,)
+    change_table(fleet, Retire(NodeId(2)))
+    fleet.pass_time(10_000)
+    assert fleet[1].node.config.raft.conf.voters == (1, 3, 4, 5)
+
+
+def test_a_node_that_joins_right_after_the_removal_of_an_absent_founder_becomes_a_voter() -> None:
+    fleet = fleet_without_a_founder()
+    change_table(fleet, Retire(NodeId(3)))
+    while 3 in fleet[1].node.config.table.nodes:
+        fleet.pass_time(50)
+    admit(fleet, 4)
+    assert fleet[1].node.config.raft.conf.voters == (1, 2, 4)
+    assert fleet[1].node.config.table.level == NEWEST
 
 
 def test_who_has_forgotten_a_vote_for_a_voter_of_whom_nobody_else_knows_gives_none_in_that_term() -> None:

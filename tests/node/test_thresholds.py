@@ -99,3 +99,17 @@ def test_the_size_of_a_streams_nodes_is_replicated_once_all_versions_know_it() -
     say(fleet, fleet[leader].connect(), "CONFIG SET stream-node-max-entries 10")
     fleet.pass_time(200)
     assert sizes(fleet) == [10] * 3
+
+
+def test_a_new_leader_goes_by_its_own_thresholds_though_it_had_not_applied_those_of_the_last_one() -> None:
+    fleet = Fleet(3, auto_rebalance=False)
+    fleet.elect(1)
+    fleet.pass_time(2000)
+    last = fleet[2].node.shard.raft.last_index
+    fleet[1].connect().ask("CONFIG SET hash-max-listpack-entries 2")
+    while fleet[2].node.shard.raft.last_index == last:
+        fleet.tick_all()
+    fleet.kill(1)
+    fleet.pass_time(8000)
+    node = fleet[fleet.leader()].node
+    assert node.shard.keyspace.thresholds.hash_max_listpack_entries == node.settings.hash_max_listpack_entries != 2
