@@ -891,8 +891,9 @@ class Machine:
         if self.up and self._about_to_drop():
             return True
         if self.forgotten and self.up:
-            whole = [not raft.forgetful and self._has_caught_up(group) for group, raft in self._rafts]
-            if all(whole):
+            whole = {group: not raft.forgetful and self._has_caught_up(group) for group, raft in self.rafts()}
+            # The older disk may be from before a shard was made, of which the node learns by the config group.
+            if all(whole.values()) and whole.keys() >= self.forgotten.keys():
                 self.forgotten = {}
         return bool(self.forgotten)
 
