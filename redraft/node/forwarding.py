@@ -18,7 +18,8 @@ CLUSTERDOWN. But while it leads itself it waits as long as it leads, and for a l
 Raft tick until there is one: libraries send all that a process wants over one connection, and commands for other shards
 would wait behind them. Scripts with the flag `allow-stale` then run here instead (`resolver`).
 
-Invariants: a session has at most one request, and is blocked while it has one.
+Invariants: a session has at most one request, and is blocked while it has one; a request is under way only while there
+are links both ways, so that the end of one tells of its loss.
 
 The file is long because what becomes of a request depends on all that can happen to the node that has it.
 """
@@ -159,8 +160,8 @@ class Forwarding:
         self._hold(request)
 
     def send_now(self, request: ForwardedRequest) -> bool:
-        """Send a request to the leader, if that is another node and there is a link to it. Returns whether it was
-        sent."""
+        """Send a request to the leader, if that is another node and there are links both ways. Returns whether it
+        was sent."""
         node = self._node
         raft = node.shard.raft
         if not self._is_reached(raft.leader_id):
@@ -275,7 +276,7 @@ class Forwarding:
             node.desk.unblock(session, NO_REPLY)
 
     def _is_reached(self, leader: NodeId) -> bool:
-        return leader not in (NO_NODE, self._node.id) and self._node.peers.linked(leader)
+        return leader not in (NO_NODE, self._node.id) and self._node.peers.can_answer(leader)
 
     def _redirect(self, request: ForwardedRequest) -> bool:
         """With `redirect moved`, redirect a client to a leader that was found meanwhile. Returns whether it did."""
@@ -578,6 +579,7 @@ class Forwarding:
             assert request.session.blocked is not None
             assert request.session.id not in self.held or request.to == NO_NODE
             assert request.session.id not in self.held or request.is_internal or self._is_here(request)
+            assert request.to == NO_NODE or self._node.peers.can_answer(request.to)
             assert not request.may_wait or len(request.commands) == 1
 
 

@@ -3,7 +3,7 @@
 Theory (`raft.forgetting` says why this is safe). The member's own configuration may be an old one, so it also hears the
 voters that the others name, and those that these name in turn. Its *floor* is the best log of a member that remembers
 and could be elected. A learner's log is no floor: what only a learner has is not committed, and no candidate might
-match it.
+match it. Where all who remember are learners by their own logs, the member stands itself if its log is the best.
 
 What this leaves out: for how long the member waits for those who do not answer (`memory`).
 """
@@ -88,13 +88,21 @@ class Hearing:
         ]
         floor = max(ends, default=Position())
         # Who goes on unheard takes its log for the first: it may have led by that, and be the only one here to have it.
-        may_stand = takes_best or (not has_all and raft.log_end() >= floor)
+        may_stand = takes_best or (self._is_only_candidate(heard) if has_all else raft.log_end() >= floor)
         return Conclusion(
             floor=max(floor, raft.log_end()) if may_stand else floor,
             term=max((told.term for told in heard.values()), default=raft.term),
             may_stand=may_stand,
             is_remembered=has_all and any(not told.forgetful for told in heard.values()),
         )
+
+    def _is_only_candidate(self, heard: Mapping[NodeId, GroupStanding]) -> bool:
+        """Whether this member has the best log, and nobody who remembers could lead: they have not yet got the entry
+        that makes them voters. Nothing from that entry on can have been committed by their acknowledgements."""
+        raft = self._raft
+        could_lead = [peer in told.voters for peer, told in heard.items() if not told.forgetful]
+        is_best = all(told.log_end <= raft.log_end() for told in heard.values())
+        return raft.id in voters_of(raft) and is_best and bool(could_lead) and not any(could_lead)
 
 
 def _are_most(nodes: set[NodeId], voters: Iterable[Collection[NodeId]]) -> bool:

@@ -202,6 +202,7 @@ class Incoming:
 
     def on_peer_lost(self, peer: NodeId) -> None:
         """The link from a node is lost: what it has sent, including answers, may never arrive."""
+        self._node.peers.unheard.add(peer)
         self._node.resting.on_link_lost(peer)
         self._node.liveness.on_drained(peer)
         self._node.observer.elsewhere.on_lost(peer)
@@ -222,6 +223,7 @@ class Incoming:
     def receive_frame(self, sender: NodeId, frame: Frame) -> None:
         """A frame has come over a link on which `sender` has proved who it is. Raises FrameError, DivergedError."""
         node, is_late = self._node, False
+        node.peers.unheard.discard(sender)
         if frame.is_abridged:
             frame = node.abridging.restore(frame)
         words = None

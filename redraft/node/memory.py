@@ -27,6 +27,8 @@ Where most voters have forgotten something, those who are there go on in the end
 last second from them, which is what `everysec` allows, so they wait but a moment. But where a whole disk was put back,
 the others may have days that are missing here, and be on their way: they are waited for until they count as gone
 (`node-gone-after`). With `appendfsync always` any loss counts as such a disk, since no power cut can have caused it.
+A shard goes on then only if the config group has a leader and names this node for it: else this may be the node that is
+cut off, while the shard is served by others.
 
 What cannot be recognised: a node whose whole disk went back (a snapshot of a volume or of a virtual machine), when
 nobody is there who knows that it had more. Of three nodes, one was cut off, the second acknowledged what the third
@@ -394,7 +396,8 @@ class Memory:
             is_remembered = any(not told.forgetful for told in self._answers(CONFIG_GROUP).values())
         # With one replica, it may have become the only voter without any other node's log saying so.
         may_be_lost = hearing.most_forgot or (group != CONFIG_GROUP and self._node.config.table.copies == 1)
-        if not raft.has_recollected and may_be_lost and floor != Position():
+        had_entries = floor != Position() or self._lives.forgotten[group].position.index > 0
+        if not raft.has_recollected and may_be_lost and had_entries:
             self._say_what_is_lost(group, floor, is_remembered=is_remembered)
         if not raft.has_recollected and group in self._lives.put_back:
             raft.hold_back(1)  # another copy of this member may have led until now, with a lease
@@ -417,7 +420,13 @@ class Memory:
         settings, lives = self._node.settings, self._lives
         if group not in lives.put_back and (lives.forgotten[group] == NEW or settings.appendfsync != "always"):
             return elections > PATIENCE_ELECTIONS
-        return 0 < settings.node_gone_after * 1000 <= elections * settings.election_timeout
+        is_over = 0 < settings.node_gone_after * 1000 <= elections * settings.election_timeout
+        return is_over and (group == CONFIG_GROUP or self._is_known_to_hold(group))
+
+    def _is_known_to_hold(self, group: GroupId) -> bool:
+        """Whether most of the cluster is in touch with this node, and still counts it among the nodes of a shard."""
+        node = self._node
+        return node.config.raft.has_live_leader() and node.id not in node.members.without(group)
 
     def _answers(self, group: GroupId) -> dict[NodeId, GroupStanding]:
         """The last standings in a group of the nodes that have heard of this life."""

@@ -207,6 +207,8 @@ class Peers:
         self._abridge: Callable[[NodeId, Frame], Frame] | None = None
         self._links: dict[NodeId, int] = {}
         """When the link to each node was opened, by the wall clock."""
+        self.unheard: set[NodeId] = set()
+        """The nodes whose link to here was lost, and from which no frame has come since."""
         self._frames: dict[NodeId, Frame] = {}
         """What each node is told with this tick, if anything."""
         self._offered: dict[NodeId, Standing] = {}
@@ -228,6 +230,11 @@ class Peers:
     def linked(self, peer: NodeId) -> bool:
         """Whether there is a link to a node."""
         return peer in self._links
+
+    def can_answer(self, peer: NodeId) -> bool:
+        """Whether a request gets to a node, and this one would notice if the answer were lost. A node may write into a
+        broken link for a while, and only the end of a link tells this one of such a loss."""
+        return peer in self._links and peer not in self.unheard
 
     def linked_to(self) -> list[NodeId]:
         """The nodes that there are links to."""

@@ -1058,9 +1058,9 @@ class WorldOfSingles(SplitWorld):
     copies = 1
 
 
-def fleet_of_singles() -> Fleet:
-    """Three nodes; the second holds the second shard, which has the key `a`."""
-    fleet = Fleet(3, world=WorldOfSingles, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+def fleet_of_singles(size: int = 3) -> Fleet:
+    """The second node holds the second shard, which has the key `a`."""
+    fleet = Fleet(size, world=WorldOfSingles, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet[2].born_ns = 1
     fleet.kill(2)
     fleet.start(2)
@@ -1177,9 +1177,9 @@ def test_a_node_that_is_put_back_to_when_it_alone_had_a_shard_waits_for_who_may_
 def test_a_node_that_is_put_back_to_before_a_shard_began_there_does_not_lead_it_empty() -> None:
     fleet = fleet_of_singles()
     put_back = fleet[2].copy()
-    assert say(fleet, fleet[2].connect(), "REDRAFT SPLIT 2 AT 0") != []
+    assert say(fleet, fleet[2].connect(), "REDRAFT SPLIT 2") == [[1]]
     run(fleet, 8000)
-    group = max(fleet[1].node.config.table.shards)
+    group = GroupId(3)
     assert fleet[1].node.config.table.shards[group].replicas == (2,)
     assert move(fleet, group, 3) == b"OK"
     run(fleet, 2000)
@@ -1400,3 +1400,72 @@ def test_a_new_voter_that_leads_and_rests_before_its_next_look_tells_who_has_lef
     assert heir.config.table.shards[GroupId(2)].leaving == (4,)
     run(fleet, 3000)
     assert heir.config.table.shards[GroupId(2)].leaving == ()
+
+
+def test_the_only_voter_that_has_named_a_second_one_and_is_put_back_leads_again() -> None:
+    """The second is a learner by its own log, so nobody else could (seed 471858)."""
+    fleet = fleet_of_singles()
+    leader, learner = (fleet[node].node.sides[1].shard.raft for node in (2, 3))
+    say(fleet, fleet[1].connect(), "REDRAFT REPLICAS 2 3")
+    step = learner.step
+
+    def step_until_it_would_vote(message: Any) -> None:
+        if not leader.conf.is_voter(learner.id):
+            step(message)
+
+    with mock.patch.object(learner, "step", step_until_it_would_vote):
+        run(fleet, 1000)
+    assert (leader.conf.voters, learner.conf.voters) == ((2, 3), (2,))
+    fleet.kill(2)
+    fleet[2].born_ns += 1
+    fleet.start(2)
+    run(fleet, 8000)
+    assert holders(fleet, 1) == [3]
+    assert say(fleet, fleet[1].connect(), "GET a") == [b"1"]
+
+
+def test_a_former_holder_that_is_put_back_and_cut_off_for_long_does_not_lead_the_shard() -> None:
+    """To it the others count as gone, but they serve the shard (seed 472131)."""
+    fleet = fleet_of_singles()
+    forget_a_move(fleet, fleet[2].copy(), is_copy=True)
+    fleet.cut(2)
+    fleet.start(2)
+    fleet[2].settings.node_gone_after = 2
+    run(fleet, 8000)
+    assert fleet[2].node.sides[1].shard.raft.leader is None
+    fleet.heal()
+    run(fleet, 5000)
+    assert say(fleet, fleet[2].connect(), "GET a") == [b"2"]
+
+
+@pytest.mark.parametrize(("has_moved", "leads"), [(False, True), (True, False)], ids=["still its own", "moved away"])
+def test_the_only_voter_that_is_put_back_goes_on_without_a_node_only_if_the_table_names_it(
+    has_moved: bool, leads: bool
+) -> None:
+    fleet = fleet_of_singles(5)
+    put_back = fleet[2].copy()
+    if has_moved:
+        assert move(fleet, 2, 3) == b"OK"
+        run(fleet, 2000)
+    fleet.kill(2)
+    put_back()
+    fleet[2].born_ns += 1
+    fleet.kill(3)
+    fleet.start(2)
+    fleet[2].settings.node_gone_after = 2
+    run(fleet, 10_000)
+    assert (fleet[2].node.sides[1].shard.raft.leader is not None) == leads
+
+
+def test_the_only_voter_that_has_lost_all_of_a_shard_with_its_disk_says_so() -> None:
+    """Nothing is left of its log, and others remember that it had one (seed 471955)."""
+    fleet = fleet_of_singles()
+    put_back = fleet[2].copy()
+    assert say(fleet, fleet[2].connect(), "REDRAFT SPLIT 2") == [[1]]
+    run(fleet, 8000)
+    group = GroupId(3)
+    fleet.kill(2)
+    put_back()
+    fleet.start(2)
+    run(fleet, 8000)
+    assert f"most voters of shard {group} may have forgotten" in fleet[2].node.memory.status()

@@ -579,6 +579,18 @@ def test_an_answer_that_is_lost_with_its_link_alone_does_not_leave_a_client_wait
     assert fleet.leader() == 1
 
 
+def test_no_request_is_sent_while_its_answer_could_be_lost_unnoticed(fleet: Fleet) -> None:
+    """The client's node has seen the leader's link end, and the leader still writes into it (seed 472286)."""
+    client = fleet[2].connect()
+    fleet.cuts.add((fleet[1].id, fleet[2].id))
+    fleet[2].node.incoming.on_peer_lost(fleet[1].id)
+    assert say(fleet, client, "INCR n") == []
+    fleet[1].node.on_link_lost(fleet[2].id)
+    fleet.heal()
+    fleet.settle()
+    assert client.replies() == [1]
+
+
 # A node that is of the cluster no more.
 
 

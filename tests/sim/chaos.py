@@ -236,7 +236,8 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         if self.stopped:
             return
         if self._cluster.leader() is None:
-            require(self._may_hand_over, "nobody leads, and nothing was done to anybody")
+            is_held_up = any(machine.held_up_ns() for machine in self._cluster.up())  # a successor, by a long command
+            require(self._may_hand_over or is_held_up, "nobody leads, and nothing was done to anybody")
             self._may_hand_over = False
             self._cluster.events.after(SECOND, self._begin_loads)
             return

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from redraft.ids import GroupId
 from redraft.node.memory import Lives
 from redraft.node.standing import Start, has_forgotten
 from redraft.raft.messages import Position
@@ -157,13 +158,15 @@ class ForgettingChaos:
         # Who lacks one of its starts may have promised anything in that life, for all that the others know.
         lacks_start = _lives(machine).number >= starts[-1].number
         for group, raft in machine.rafts():
-            if int(group) not in starts[-1].ends:
+            if int(group) not in starts[-1].ends and not raft.is_alone:
                 continue  # it would make the group anew, and not trust itself
-            if not lacks_start and _end(machine.disk.kept[group]) == starts[-1].ends[int(group)]:
+            if not lacks_start and _end(machine.disk.kept[group]) == starts[-1].ends.get(int(group)):
                 continue  # it would forget nothing here
             if raft.is_alone or len(cluster.invariants.groups[group].conf_of_commit.voters) == 1:
                 return False  # nobody else's vote is needed, or was when it committed last, so nobody else knows it
-            for node in {*raft.conf.voters, *raft.conf.outgoing, *cluster.members()} - {raft.id}:
+            # One that was taken out and has not heard of that may still be elected with the vote of the copy.
+            unaware = [each.id for each in cluster.up() if _takes_itself_for_a_voter(each, group)]
+            for node in {*raft.conf.voters, *raft.conf.outgoing, *cluster.members(), *unaware} - {raft.id}:
                 other = cluster.machine_of(node)
                 if other is None or not other.running or group not in dict(other.rafts()):
                     return False
@@ -173,6 +176,10 @@ class ForgettingChaos:
                     return False
                 other.disk.promises = memory.others.take_unsaved() or other.disk.promises
         return True
+
+
+def _takes_itself_for_a_voter(machine: Machine, group: GroupId) -> bool:
+    return any(each == group and raft.conf.is_voter(raft.id) for each, raft in machine.rafts())
 
 
 def _lives(machine: Machine) -> Lives:
