@@ -7,7 +7,7 @@ from itertools import pairwise
 
 import msgspec
 
-from redraft.ids import NO_NODE, SLOT_COUNT, NodeId
+from redraft.ids import FIRST_SHARD_GROUP, NO_NODE, SLOT_COUNT, GroupId, NodeId
 from redraft.levels import FIRST
 from redraft.slots import SlotRanges
 
@@ -22,6 +22,12 @@ def slot_ranges(shards: int) -> list[tuple[int, int]]:
     """
     begins = [-(-place * SLOT_COUNT // shards) for place in range(shards + 1)]
     return [(first, after - 1) for first, after in pairwise(begins)]
+
+
+def first_slots(group: GroupId, first_shards: int) -> SlotRanges:
+    """The slots that a shard had when it was made, in a cluster that was founded with so many shards."""
+    place = group - FIRST_SHARD_GROUP
+    return (slot_ranges(first_shards)[place],) if place < first_shards else ()
 
 
 class NodeRecord(msgspec.Struct, frozen=True, array_like=True):

@@ -29,7 +29,7 @@ from msgspec import structs
 
 from redraft.cluster import slot_moves
 from redraft.cluster.changes import Admit, Announce, Change, Cleared, Drop, Found, Left, Place, Retire, Rise, Survive
-from redraft.cluster.records import ALL_SLOTS, NodeRecord, Recovery, ShardRecord, slot_ranges
+from redraft.cluster.records import ALL_SLOTS, NodeRecord, Recovery, ShardRecord, first_slots, slot_ranges
 from redraft.cluster.slot_moves import (
     CancelMove,
     EndedMove,
@@ -376,9 +376,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
 
     def began_with(self, group: GroupId) -> SlotRanges:
         """The slots that a shard had when it was made."""
-        first_shards = self.first_shards or len(self.shards)
-        place = group - FIRST_SHARD_GROUP
-        return (slot_ranges(first_shards)[place],) if place < first_shards else ()
+        return first_slots(group, self.first_shards or len(self.shards))
 
     def common_level(self) -> int:
         """The newest feature level that all nodes know, as they have announced."""

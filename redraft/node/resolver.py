@@ -36,7 +36,6 @@ from redraft.commands.traits import AFTER_REPLIES, AWAITS_LEADER, EXECUTES_QUEUE
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
 from redraft.node.session import Session
-from redraft.node.slot_map import slots_by_log
 from redraft.node.split import Queued
 from redraft.node.turns import LOOK_NS, walk_ns
 from redraft.slots import key_slot, slots_of
@@ -50,6 +49,7 @@ if TYPE_CHECKING:
     from redraft.node.peers import Peers
     from redraft.node.redirect import Redirect
     from redraft.node.room import Room
+    from redraft.node.slot_map import SlotMap
     from redraft.settings import Settings
     from redraft.shard.shard import Shard
 
@@ -80,6 +80,7 @@ class Host(Protocol):
     room: Room
     settings: Settings
     shard: Shard
+    slot_map: SlotMap
     steady_ms: int
     table: CommandTable
 
@@ -291,7 +292,7 @@ class Resolver:
         ownership = shard.keyspace.ownership
         if not table.moves and table.epoch_of(shard.group) <= (1 if ownership is None else ownership.epoch):
             return True
-        slots = slots_by_log(shard, table)
+        slots = self._node.slot_map.slots_by_log(shard)
         try:
             return all(key_slot(argv[position]) in slots for position in command.key_positions(argv))
         except CommandError:

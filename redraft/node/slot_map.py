@@ -16,13 +16,12 @@ from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
 from typing import TYPE_CHECKING, Protocol
 
-from redraft.cluster.records import slot_ranges
+from redraft.cluster.records import first_slots, slot_ranges
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
 from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_in, ranges_of
 
 if TYPE_CHECKING:
     from redraft.cluster.config_group import ConfigGroup
-    from redraft.cluster.table import Table
     from redraft.keyspace.ownership import Ownership
     from redraft.shard.shard import Shard
 
@@ -50,18 +49,13 @@ def place_of(group: GroupId) -> int:
     return group - FIRST_SHARD_GROUP
 
 
-def slots_by_log(shard: Shard, table: Table) -> AbstractSet[int]:
-    """The slots that a shard has, as far as its log was applied here."""
-    ownership = shard.keyspace.ownership
-    return in_ranges(table.began_with(shard.group) if ownership is None else ownership.slots)
-
-
 class SlotMap:
     """The slots of one node's sides."""
 
     def __init__(self, node: Host, shards: int) -> None:
         """`shards`: how many the cluster was founded with."""
         self._node = node
+        self._first_shards = shards
         self.version = 1
         """Rises when a slot is another side's, or shut, or open again; and when a shard that is led here has others."""
         self.places = [0] * SLOT_COUNT
@@ -94,6 +88,16 @@ class SlotMap:
             if place < len(slots):
                 slots[place].append(slot)
         return list(map(ranges_of, slots))
+
+    def began_with(self, group: GroupId) -> SlotRanges:
+        """The slots that a shard had when it was made. A node may lead it before the config table has arrived."""
+        table = self._node.config.table
+        return table.began_with(group) if table.shards else first_slots(group, self._first_shards)
+
+    def slots_by_log(self, shard: Shard) -> AbstractSet[int]:
+        """The slots that a shard has, as far as its log was applied here."""
+        ownership = shard.keyspace.ownership
+        return in_ranges(self.began_with(shard.group) if ownership is None else ownership.slots)
 
     def is_any_shut(self) -> bool:
         """Whether commands for some slots wait."""

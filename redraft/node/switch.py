@@ -44,7 +44,7 @@ from redraft.node.permission import Permission
 from redraft.node.resolver import Resolved, Where
 from redraft.node.scan import scan
 from redraft.node.session import NO_REPLY, Blocked
-from redraft.node.slot_map import SHUT, slots_by_log
+from redraft.node.slot_map import SHUT
 from redraft.node.spread import Again, PutTogether, Share, Spreads, by_keys, for_all, is_for_all
 from redraft.resp.encoder import encode
 from redraft.resp.reply import NIL_ARRAY
@@ -463,7 +463,7 @@ class Switch:
         node, places = self._node, self.places(command, argv)
         if places <= {place}:
             return
-        slots = slots_by_log(node.sides[place].shard, node.config.table)
+        slots = node.slot_map.slots_by_log(node.sides[place].shard)
         if SEVERAL in places or not all(key_slot(argv[each]) in slots for each in command.key_positions(argv)):
             raise CommandError(NOT_LOCAL)
 

@@ -114,7 +114,7 @@ class Copies:
                 await self._copy(group, directory)
                 point, files = await trio.to_thread.run_sync(_files_of, directory)
                 applied = point.applied
-                ownership = point.keyspace.ownership or Ownership(self._node.config.table.began_with(group))
+                ownership = point.keyspace.ownership or Ownership(self._node.slot_map.began_with(group))
                 told = [[file.name.encode(), file.size, file.crc] for file in files]
                 self._kept[session] = directory
                 slots = [list(pair) for pair in ownership.whole()]

@@ -353,6 +353,19 @@ def test_who_has_shards_and_no_table_yet_takes_no_commands_for_their_first_slots
     assert slot_map.places == [SHUT] * SLOT_COUNT
 
 
+def test_a_leader_without_a_table_lets_scripts_have_the_slots_that_its_shard_began_with(fleet: Fleet) -> None:
+    """Else half of a transaction is done (seed 473805)."""
+    ask_to_move(fleet, keys_at(fleet, 1), 2)
+    finish_moves(fleet)
+    node, key, other = fleet[2].node, keys_at(fleet, 3)[0], keys_at(fleet, 0)[0]
+    node.config.tables[1:] = []
+    node.slot_map.refresh()
+    client, call = fleet[1].connect(), "EVAL return(redis.call(unpack(ARGV)))"
+    assert say(fleet, client, "MULTI", f"{call} 1 {key} INCR {key}", f"INCR {key}", "EXEC")[-1] == [1, 2]
+    assert "non local key" in str(say(fleet, client, f"{call} 1 {key} INCR {other}"))
+    assert not node.config.table.shards
+
+
 def test_slots_that_were_given_to_a_shard_that_is_not_here_yet_are_shut(fleet: Fleet) -> None:
     """A node that has been away makes new shards one by one."""
     keys = keys_at(fleet, 0)

@@ -49,10 +49,11 @@ DELETED_AFTER = 4
 """After so many times as long those are deleted."""
 PATIENCE_NS = 8 * SECOND
 """A client waits for so long: longer than a node holds a command back, in most cases."""
+NOT_LOCAL = "ERR Script attempted to access a non local key"
 NOT_EXECUTED = (
     "CLUSTERDOWN", "LOADING", "MOVED", "EXECABORT", "TRYAGAIN", "UNBLOCKED", "ERR unknown command 'SETNEWER'",
     "ERR 'setnewer' needs feature level", "ERR 'eval' needs feature level", "ERR 'redraft|once' needs feature level",
-    "OOM", "MISCONF", "ERR Script attempted to access a non local key", "BUSY Redis is busy", "ERR Script killed",
+    "OOM", "MISCONF", NOT_LOCAL, "BUSY Redis is busy", "ERR Script killed",
 )  # fmt: skip
 RUSH_NS = 10 * MS
 THINKS_NS = 2 * SECOND
@@ -250,6 +251,8 @@ class Client:
         self._pauses: Random = clients.cluster.random(f"pauses of client {number}")
         self._runs: Random = clients.cluster.random(f"runs of client {number}")
         self._typos: Random = clients.cluster.random(f"mistakes of client {number}")
+        self._hides_key = False
+        """Whether a script that was sent last uses a key that its call does not name."""
         self._mistakes: deque[bool] = deque()
         """Whether each reply that is still to come is that to a mistake; empty for a pipeline without any."""
         self._named: tuple[Any, ...] | None = None
@@ -344,6 +347,7 @@ class Client:
         self._wanted = len(commands)
         self._replies = []
         self._asked += 1
+        self._hides_key = any(command[0] == "EVAL" and not command[2] for command in commands)
         self._mistakes = deque()
         if all(command[0] in SCRIPTED for command in commands) and self._typos.random() < 0.1:
             commands = [each for command in commands for each in (self._typos.choice(MISTAKES), command)]
@@ -453,7 +457,7 @@ class Client:
                 return
             if named is not None:
                 self._answered_names = [*self._answered_names[-3:], (named, reply, self._call_ns, self._key)]
-        elif "CROSSSLOT" in str(error):
+        elif "CROSSSLOT" in str(error) or (str(error).startswith(NOT_LOCAL) and not self._hides_key):
             raise AssertionError(f"client {self._number} is answered {error!r} for {self._key}, which is of one slot")
         elif str(error).startswith("UNKNOWN ") or (
             (self._ahead or self._is_repeated) and str(error).startswith(NOT_EXECUTED)
