@@ -3,7 +3,8 @@
 Theory (`raft.forgetting` says why this is safe). The member's own configuration may be an old one, so it also hears the
 voters that the others name, and those that these name in turn. Its *floor* is the best log of a member that remembers
 and could be elected. A learner's log is no floor: what only a learner has is not committed, and no candidate might
-match it. Where all who remember are learners by their own logs, the member stands itself if its log is the best.
+match it. Where all who remember are learners by their own logs, the member hears all nodes, as an only voter does, and
+stands itself if its log is the best.
 
 What this leaves out: for how long the member waits for those who do not answer (`memory`).
 """
@@ -56,7 +57,8 @@ class Hearing:
         self.may_give_up = (self._may_be_lost or (has_most and is_new)) and not raft.conf.is_unknown
         """Whether this member may go on without the awaited nodes, once it has waited for them. One that has nothing of
         the group cannot judge that: whoever names it may be far behind."""
-        if raft.is_alone or raft.conf.is_unknown or not gone.isdisjoint(self._newest_voters()):
+        knows_no_other = raft.is_alone or raft.conf.is_unknown or self._is_only_candidate()
+        if knows_no_other or not gone.isdisjoint(self._newest_voters()):
             # Where no voter is left that could name those who came later, any node may have come.
             self._asked |= nodes - gone - {raft.id}
         self.awaited = sorted(self._asked - answers.keys())
@@ -78,8 +80,7 @@ class Hearing:
 
     def conclude(self) -> Conclusion:
         """Go on with the answers that are there."""
-        raft, has_all = self._raft, not self.awaited
-        heard = {peer: told for peer, told in self._answers.items() if peer in self._asked}
+        raft, has_all, heard = self._raft, not self.awaited, self._heard()
         takes_best = _are_most(self._forgetful, self._halves) if has_all else self._may_be_lost
         ends = [
             told.log_end
@@ -88,7 +89,7 @@ class Hearing:
         ]
         floor = max(ends, default=Position())
         # Who goes on unheard takes its log for the first: it may have led by that, and be the only one here to have it.
-        may_stand = takes_best or (self._is_only_candidate(heard) if has_all else raft.log_end() >= floor)
+        may_stand = takes_best or (self._is_only_candidate() if has_all else raft.log_end() >= floor)
         return Conclusion(
             floor=max(floor, raft.log_end()) if may_stand else floor,
             term=max((told.term for told in heard.values()), default=raft.term),
@@ -96,10 +97,13 @@ class Hearing:
             is_remembered=has_all and any(not told.forgetful for told in heard.values()),
         )
 
-    def _is_only_candidate(self, heard: Mapping[NodeId, GroupStanding]) -> bool:
+    def _heard(self) -> dict[NodeId, GroupStanding]:
+        return {peer: told for peer, told in self._answers.items() if peer in self._asked}
+
+    def _is_only_candidate(self) -> bool:
         """Whether this member has the best log, and nobody who remembers could lead: they have not yet got the entry
         that makes them voters. Nothing from that entry on can have been committed by their acknowledgements."""
-        raft = self._raft
+        raft, heard = self._raft, self._heard()
         could_lead = [peer in told.voters for peer, told in heard.items() if not told.forgetful]
         is_best = all(told.log_end <= raft.log_end() for told in heard.values())
         return raft.id in voters_of(raft) and is_best and bool(could_lead) and not any(could_lead)

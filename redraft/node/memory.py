@@ -27,8 +27,8 @@ Where most voters have forgotten something, those who are there go on in the end
 last second from them, which is what `everysec` allows, so they wait but a moment. But where a whole disk was put back,
 the others may have days that are missing here, and be on their way: they are waited for until they count as gone
 (`node-gone-after`). With `appendfsync always` any loss counts as such a disk, since no power cut can have caused it.
-A shard goes on then only if the config group has a leader and names this node for it: else this may be the node that is
-cut off, while the shard is served by others.
+A shard goes on then only if the config group has a leader, its table names this node for the shard, and the absent
+nodes are too few to be its voters: else it may be served by others, from whom this node is cut off.
 
 What cannot be recognised: a node whose whole disk went back (a snapshot of a volume or of a virtual machine), when
 nobody is there who knows that it had more. Of three nodes, one was cut off, the second acknowledged what the third
@@ -49,7 +49,7 @@ import msgspec
 from msgspec import structs
 
 from redraft.errors import DamagedDataError
-from redraft.ids import CONFIG_GROUP, GroupId, NodeId, group_name
+from redraft.ids import CONFIG_GROUP, GroupId, Index, NodeId, group_name
 from redraft.node.hearing import Hearing
 from redraft.node.others import MOST_GONE, Group, Host, Others, all_groups, awake_groups, voters_of
 from redraft.node.standing import NEW, GroupStanding, Had, Remembered, Standing, Start, has_forgotten, is_overtaken
@@ -421,12 +421,30 @@ class Memory:
         if group not in lives.put_back and (lives.forgotten[group] == NEW or settings.appendfsync != "always"):
             return elections > PATIENCE_ELECTIONS
         is_over = 0 < settings.node_gone_after * 1000 <= elections * settings.election_timeout
-        return is_over and (group == CONFIG_GROUP or self._is_known_to_hold(group))
+        return is_over and (group == CONFIG_GROUP or self._is_served_by_nobody(group))
 
-    def _is_known_to_hold(self, group: GroupId) -> bool:
-        """Whether most of the cluster is in touch with this node, and still counts it among the nodes of a shard."""
-        node = self._node
-        return node.config.raft.has_live_leader() and node.id not in node.members.without(group)
+    def _is_served_by_nobody(self, group: GroupId) -> bool:
+        """Whether a shard is still this node's by the current table, and its unheard nodes are too few to serve it."""
+        node, table = self._node, self._node.config.table
+        if not self._has_current_table():
+            return False
+        if not table.copies:
+            return True
+        shard = table.shards.get(group)
+        if shard is None or node.id not in shard.replicas:
+            return False
+        unheard = {*shard.replicas, *shard.leaving}.intersection(self._awaited[group])
+        return 2 * len(unheard) < len(shard.replicas)
+
+    def _has_current_table(self) -> bool:
+        """Whether the config group has a leader, and this node has applied all that was committed before this life."""
+        config = self._node.config
+        raft = config.raft
+        told = self._answers(CONFIG_GROUP).get(raft.leader_id)
+        if told is None or not raft.has_live_leader():
+            return config.leads()
+        applied = raft.committed_before(Index(raft.status().applied_index + 1))
+        return applied.term == raft.term and applied >= told.log_end
 
     def _answers(self, group: GroupId) -> dict[NodeId, GroupStanding]:
         """The last standings in a group of the nodes that have heard of this life."""

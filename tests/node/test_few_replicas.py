@@ -1402,9 +1402,8 @@ def test_a_new_voter_that_leads_and_rests_before_its_next_look_tells_who_has_lef
     assert heir.config.table.shards[GroupId(2)].leaving == ()
 
 
-def test_the_only_voter_that_has_named_a_second_one_and_is_put_back_leads_again() -> None:
-    """The second is a learner by its own log, so nobody else could (seed 471858)."""
-    fleet = fleet_of_singles()
+def name_a_second_voter_unheard(fleet: Fleet) -> None:
+    """The second shard is to go from node 2 to node 3, which does not get the entry that makes it a voter."""
     leader, learner = (fleet[node].node.sides[1].shard.raft for node in (2, 3))
     say(fleet, fleet[1].connect(), "REDRAFT REPLICAS 2 3")
     step = learner.step
@@ -1416,6 +1415,27 @@ def test_the_only_voter_that_has_named_a_second_one_and_is_put_back_leads_again(
     with mock.patch.object(learner, "step", step_until_it_would_vote):
         run(fleet, 1000)
     assert (leader.conf.voters, learner.conf.voters) == ((2, 3), (2,))
+
+
+def test_the_only_voter_that_has_named_a_second_one_and_is_put_back_hears_all_nodes() -> None:
+    """In a life that it has forgotten, it may have given the shard to any of them."""
+    fleet = fleet_of_singles(5)
+    name_a_second_voter_unheard(fleet)
+    fleet.kill(2)
+    fleet.kill(4)
+    fleet[2].born_ns += 1
+    fleet.start(2)
+    run(fleet, 8000)
+    assert [fleet[node].node.sides[1].shard.raft.leader for node in (2, 3)] == [None, None]
+    fleet.start(4)
+    run(fleet, 8000)
+    assert say(fleet, fleet[1].connect(), "GET a") == [b"1"]
+
+
+def test_the_only_voter_that_has_named_a_second_one_and_is_put_back_leads_again() -> None:
+    """The second is a learner by its own log, so nobody else could (seed 471858)."""
+    fleet = fleet_of_singles()
+    name_a_second_voter_unheard(fleet)
     fleet.kill(2)
     fleet[2].born_ns += 1
     fleet.start(2)
@@ -1436,6 +1456,43 @@ def test_a_former_holder_that_is_put_back_and_cut_off_for_long_does_not_lead_the
     fleet.heal()
     run(fleet, 5000)
     assert say(fleet, fleet[2].connect(), "GET a") == [b"2"]
+
+
+def test_a_former_holder_that_has_waited_long_does_not_go_by_its_old_table_when_it_hears_the_config_leader() -> None:
+    fleet = fleet_of_singles(5)
+    forget_a_move(fleet, fleet[2].copy(), is_copy=True)
+    fleet.cut(2)
+    fleet.start(2)
+    fleet[2].settings.node_gone_after = 2
+    fleet.heal_between(2, 4)
+    run(fleet, 8000)
+    assert fleet[1].node.config.leads()
+    fleet.heal_between(2, 1)
+    run(fleet, 4000)
+    assert fleet[2].node.sides[1].shard.raft.leader is None
+
+
+@pytest.mark.parametrize("is_given_back", [False, True], ids=["it is to leave", "its heir is to leave"])
+def test_a_former_holder_does_not_go_on_without_an_heir_that_has_not_told_the_table_yet(is_given_back: bool) -> None:
+    fleet = fleet_of_singles(5)
+    put_back = fleet[2].copy()
+    say(fleet, fleet[1].connect(), "REDRAFT REPLICAS 2 3")
+    with mock.patch.object(fleet[3].node.placing, "_tell_who_left"):
+        run(fleet, 2000)
+        assert fleet[3].node.sides[1].shard.raft.is_alone
+        fleet.cut(3)
+    assert say(fleet, fleet[3].connect(), "SET a 2") == [b"OK"]
+    fleet.kill(2)
+    if is_given_back:
+        fleet[1].node.changes.ask(Place(GroupId(2), (NodeId(2),)), lambda _: None)
+        run(fleet, 500)
+        assert fleet[1].node.config.table.shards[GroupId(2)].replicas == (2,)
+    put_back()
+    fleet[2].born_ns += 1
+    fleet.start(2)
+    fleet[2].settings.node_gone_after = 2
+    run(fleet, 8000)
+    assert fleet[2].node.sides[1].shard.raft.leader is None
 
 
 @pytest.mark.parametrize(("has_moved", "leads"), [(False, True), (True, False)], ids=["still its own", "moved away"])

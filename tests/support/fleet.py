@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import permutations
 from unittest import mock
 
 from redraft.ids import NodeId
@@ -142,6 +143,12 @@ class Fleet:
         self.cuts.add((sender, to))
         self.worlds[sender].node.on_link_lost(to)
         self.worlds[to].node.incoming.on_peer_lost(sender)
+
+    def heal_between(self, one: int, other: int) -> None:
+        """The links between two nodes that are up are back."""
+        for sender, to in permutations((NodeId(one), NodeId(other))):
+            self.cuts.remove((sender, to))
+            self.worlds[sender].node.on_link_opened(to)
 
     def heal(self) -> None:
         """All links are back."""
