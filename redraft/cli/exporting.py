@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import os
 import time
+from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 from redraft.cli.client import NO_ANSWER, NodeClient, Reacher, add_node_options, maps, pairs, tls_of
 from redraft.cli.parser import Parser
@@ -29,6 +31,10 @@ READ_BYTES = 1 << 18
 LINE_MAX = 1 << 10
 SILENCE_SECONDS = 600.0
 """A node may take long to write a large memtable into its image first."""
+_MOVED = (
+    "redraft: slots have gone from one shard to another meanwhile, or the node that was asked has not heard of a move:"
+    " begin anew, perhaps at another node"
+)
 
 
 def run(words: list[str]) -> int:
@@ -45,7 +51,9 @@ def run(words: list[str]) -> int:
     if os.path.isdir(path) or os.path.isfile(path.parent):
         raise UserError(f"redraft: {path} is no place for a file")
     reach = Reacher(options.node_address, options.password, tls_of(parser, options))
-    owners = _owners(reach)
+    table = _table(reach)
+    if table["moves"]:  # their keys might be missed, or be exported twice
+        raise UserError("redraft: slots are on their way from one shard to another: see redraft moves", exit_code=4)
     shards = Shards(reach)
     part = path.with_name(f"{path.name}.part")
     line = ProgressLine(tells_when_piped=True)
@@ -62,8 +70,8 @@ def run(words: list[str]) -> int:
             file.end()
             out.flush()
             os.fsync(out.fileno())
-        if owners != _owners(reach):
-            raise UserError("redraft: slots have gone from one shard to another meanwhile: begin anew", exit_code=4)
+        if _have_slots_moved(reach, table):
+            raise UserError(_MOVED, exit_code=4)
         found = RdbSource(part, Selection((), ())).look(lambda done: line.show(f"reading it {100 * done:.0f} %"))
         part.rename(path)
     except OSError as error:
@@ -76,14 +84,25 @@ def run(words: list[str]) -> int:
     return 0
 
 
-def _owners(reach: Reacher) -> list[tuple[int, list[bytes]]]:
-    """The slots of each shard. Raises UserError while slots are being moved: their keys might be missed, or be exported
-    twice."""
-    with reach() as node:
-        table = pairs(node("REDRAFT", "TABLE"))
-    if table["moves"]:
-        raise UserError("redraft: slots are on their way from one shard to another: see redraft moves", exit_code=4)
-    return [(shard["id"], shard["slots"]) for shard in maps(table["shards"])]
+def _table(reach: Reacher, address: str = "") -> dict[str, Any]:
+    """The config table of the node at an address, or of one of those named. Raises UserError."""
+    with reach(address) as node:
+        return pairs(node("REDRAFT", "TABLE"))
+
+
+def _have_slots_moved(reach: Reacher, first: dict[str, Any]) -> bool:
+    """Whether any node knows of a move that the `first` table lacks. All are asked, since the node that has told that
+    one may be cut off from the others. Raises UserError."""
+    tables, nodes = [_table(reach)], maps(first["nodes"])
+    for node in nodes if len(nodes) > 1 else ():
+        with suppress(UserError):  # the user is told that it does not answer
+            tables.append(_table(reach, node["address"]))
+    return any(each["version"] > first["version"] and _layout(each) != _layout(first) for each in tables)
+
+
+def _layout(table: dict[str, Any]) -> object:
+    """What a move changes in a config table. Earlier versions do not tell the last move."""
+    return table["moves"], table.get("last-move"), [shard["slots"] for shard in maps(table["shards"])]
 
 
 def _take(node: NodeClient, number: int, file: file_writer.FileWriter, line: ProgressLine) -> None:

@@ -26,7 +26,7 @@ import trio
 
 from redraft.commands.dump_contents import content_of
 from redraft.errors import CommandError, DamagedDataError, StorageError
-from redraft.ids import FIRST_SHARD_GROUP, GroupId
+from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
 from redraft.keyspace.graveyard import Graveyard
 from redraft.keyspace.image_keys import key_of, slot_of
 from redraft.keyspace.ownership import Ownership
@@ -41,7 +41,7 @@ from redraft.server.reactor import Reactor
 from redraft.server.shard_storage import DiskShardStorage, point_of
 from redraft.server.snapshot_files import File, list_files
 from redraft.shard.shard import FlushPoint
-from redraft.slots import SlotRanges, key_slot
+from redraft.slots import in_ranges, key_slot
 from redraft.storage.image import Image
 from redraft.storage.rocks import translated
 from redraft.values import codec
@@ -113,8 +113,7 @@ class Copies:
                 await self._flush([group])
                 await self._copy(group, directory)
                 point, files = await trio.to_thread.run_sync(_files_of, directory)
-                applied = point.applied
-                ownership = point.keyspace.ownership or Ownership(self._node.slot_map.began_with(group))
+                applied, ownership = point.applied, self._ownership(group, point)
                 told = [[file.name.encode(), file.size, file.crc] for file in files]
                 self._kept[session] = directory
                 slots = [list(pair) for pair in ownership.whole()]
@@ -151,11 +150,10 @@ class Copies:
             directories = [self._storages[group].image.path.parent / f"{DIRECTORY}{number}" for group in groups]
             has_begun = False
             try:
-                owners = self._owners()
                 await self._flush(groups)
                 for group, directory in zip(groups, directories, strict=True):
                     await self._copy(group, directory)
-                if len(groups) > 1 and (self._node.config.table.moves or owners != self._owners()):
+                if len(groups) > 1 and (self._node.config.table.moves or not await self._fit(groups, directories)):
                     raise StorageError("slots are on their way from one shard to another: ask again later")
                 has_begun = True
                 await self._send(session, _pieces(directories, groups, parts, is_file=is_file))
@@ -173,10 +171,6 @@ class Copies:
         if not session.closed and session.blocked is not None:
             desk.unblock(session, NO_REPLY)
         self._reactor.wake()
-
-    def _owners(self) -> list[SlotRanges]:
-        """The slots of each shard."""
-        return [shard.slots for shard in self._node.config.table.shards.values()]
 
     async def _flush(self, groups: Sequence[GroupId]) -> None:
         """Have all that is applied by now in the images."""
@@ -200,6 +194,17 @@ class Copies:
             meta = await trio.to_thread.run_sync(copy)
         if not meta.conf.has(self._node.id):
             raise StorageError(f"this node has nothing of shard {group} now: ask again")
+
+    def _ownership(self, group: GroupId, point: FlushPoint) -> Ownership:
+        return point.keyspace.ownership or Ownership(self._node.slot_map.began_with(group))
+
+    async def _fit(self, groups: Sequence[GroupId], directories: Sequence[Path]) -> bool:
+        """Whether the copies of all shards have each slot once. The config table cannot say: it may be behind. Raises
+        StorageError."""
+        slots: list[int] = []
+        for group, directory in zip(groups, directories, strict=True):
+            slots += in_ranges(self._ownership(group, await trio.to_thread.run_sync(_point_in, directory)).slots)
+        return sorted(slots) == list(range(SLOT_COUNT))
 
     async def _send(self, session: Session, pieces: Iterator[bytes]) -> None:
         """Send what there is, each piece when the last one was taken. Raises StorageError."""
@@ -226,15 +231,20 @@ class Copies:
             desk.outgoing[session] = None
 
 
-def _files_of(directory: Path) -> tuple[FlushPoint, list[File]]:
-    """What a copied image is of, and its files. Raises StorageError."""
+def _point_in(directory: Path) -> FlushPoint:
+    """What a copied image is of. Raises StorageError."""
     image = Image(directory)
     try:
         meta = image.meta()
         assert meta is not None
-        point = point_of(directory, meta)
+        return point_of(directory, meta)
     finally:
         image.close()
+
+
+def _files_of(directory: Path) -> tuple[FlushPoint, list[File]]:
+    """What a copied image is of, and its files. Raises StorageError."""
+    point = _point_in(directory)
     with translated(f"reading {directory}"):
         return point, list_files(directory)
 

@@ -114,12 +114,15 @@ class ShardNode:
         self._closers.insert(0, self.image.close)
         self.storage = DiskShardStorage(self.image, self.store, FIRST_SHARD_GROUP)
         loaded = self.storage.load()
+        self.storages = {FIRST_SHARD_GROUP: self.storage}
+        """Those of the shards that were there at the start."""
         self.loaded_index = loaded[1].index
         self.node = new_node(self.settings, clock, rng, TABLE)
         shards, images = {FIRST_SHARD_GROUP: Stored(loaded, self.storage)}, [self.image]
         for group in shard_groups(self.directory.identity)[1:]:
             images.append(Image(self.directory.image_path(group)))
-            shards[group] = self._stored(DiskShardStorage(images[-1], self.store, group))
+            self.storages[group] = DiskShardStorage(images[-1], self.store, group)
+            shards[group] = self._stored(self.storages[group])
         logs = {group: self.store.group(group) for group in (CONFIG_GROUP, *shards)}
         self.node.memory.read(self.directory.lives(), None)
         first_shards = self.directory.identity.first_shards

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 import trio
 from storage.test_checkpoints import filled, flip
-from storage.test_repair_shards import KEYS, say, served, tick, value, write
+from storage.test_repair_shards import KEYS, flush, move, say, served, tick, value, write
 
 from redraft.ids import FIRST_SHARD_GROUP, NodeId
 from redraft.server import snapshots
 from redraft.server.copies import Copies
+from redraft.storage.directory import FORMAT, DataDirectory, NodeIdentity
 
 REACTOR = cast(Any, SimpleNamespace(wake=lambda: None, peer_context=lambda: None))
 
@@ -31,6 +33,42 @@ async def test_a_shard_that_was_let_go_of_meanwhile_is_not_passed_off_as_empty(
             await trio.lowlevel.checkpoint()
         nursery.cancel_scope.cancel()
     assert "this node has nothing of shard 1" in str(replies[0])
+
+
+@pytest.mark.parametrize(
+    ("there", "back"),
+    [(b"0-8191 2", b"0-8191 1"), (b"8192-16383 1", b"8192-16383 2")],
+    ids=["keys in both", "keys in neither"],
+)
+async def test_copies_of_shards_between_which_slots_have_moved_are_not_sent(
+    open_node: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, tmp_path: Path, there: bytes, back: bytes
+) -> None:
+    """The slots are back where they were by the end, so the config table looks as it did."""
+    DataDirectory(tmp_path / "data", NodeIdentity(FORMAT, 1, "cluster", shards=2)).close()
+    node = open_node()
+    write(node, KEYS)
+    checkpoint = node.storages[2].checkpoint
+
+    def ask(words: bytes) -> None:
+        asker, node.session = node.session, node.node.open_session("other", "node")
+        move(node, b"REDRAFT MOVE " + words)
+        flush(node)
+        node.session = asker
+
+    def copy_between_two_moves(*arguments: Any) -> Any:
+        trio.from_thread.run_sync(ask, there)
+        meta = checkpoint(*arguments)
+        trio.from_thread.run_sync(ask, back)
+        return meta
+
+    monkeypatch.setattr(node.storages[2], "checkpoint", copy_between_two_moves)
+    async with trio.open_nursery() as nursery:
+        node.node.copier = Copies(node.node, REACTOR, node.storages, nursery.start_soon)
+        node.execute([b"SYNC"])
+        while not (replies := node.tick()):
+            await trio.lowlevel.checkpoint()
+        nursery.cancel_scope.cancel()
+    assert "slots are on their way" in str(replies[0])
 
 
 def test_a_digest_that_finds_damage_is_of_the_image_that_is_made_anew(open_node: Callable[..., Any]) -> None:
