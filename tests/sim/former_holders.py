@@ -4,6 +4,7 @@ By that copy it is a voter of groups that have gone on without it, perhaps their
 remember none of its promises, since it has let go. `forgetting_chaos` puts no disk back then.
 
 At times its flushes take long then, and it is given a shard again while it waits to let go of it.
+At times it is cut off until it has waited for `node-gone-after`, and finds the others again one by one.
 """
 
 from __future__ import annotations
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
 SHARE = 0.3
 FIRST_SEED = 463_716
 """Earlier seeds have found faults, and tests repeat their runs as they were."""
+FIRST_SEED_APART = 478_000
+"""Likewise for keeping the machine apart."""
 LOOK_NS = 500 * MS
 WATCH_NS = 15 * SECOND
 """How long a machine is given to let go of its shards."""
@@ -84,8 +87,18 @@ class FormerHolders(Occasions):
         self._chaos.injected["is_former_holder"] = self._chaos.injected.get("is_former_holder", 0) + 1
         self._chaos.restart_later(machine, SECOND)
         is_known = self._cluster.seed >= long_jobs.FIRST_SEED or is_had("long_jobs", is_drawn=False)
-        if is_known and self._random.random() < 0.5:
+        if self._cluster.seed >= FIRST_SEED_APART and 0 < self._cluster.settings.get("node_gone_after", 0) < 60:
+            self._keep_apart(machine)
+        elif is_known and self._random.random() < 0.5:
             self._give_back(machine)
+
+    def _keep_apart(self, machine: Machine) -> None:
+        """Cut a machine off, from some for a moment, from the others until it has given up waiting for them."""
+        patience_ns = self._cluster.settings["node_gone_after"] * SECOND
+        self._cluster.tell(machine, "CHAOS it finds the others again one by one")
+        for other in sorted(self._cluster.machines.keys() - {machine.number}):
+            lasts_ns = SECOND if self._random.random() < 0.3 else patience_ns + self._random.randint(3, 15) * SECOND
+            self._chaos.cut_for([(machine.number, other), (other, machine.number)], lasts_ns)
 
     def _give_back(self, machine: Machine) -> None:
         """Give a machine the shards that it is about to let go of, while a flush keeps it from that."""
