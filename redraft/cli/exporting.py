@@ -8,12 +8,12 @@ command line is wrong; 3 no node answers; 4 a node has refused.
 from __future__ import annotations
 
 import os
+import sys
 import time
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from redraft.cli.client import NO_ANSWER, NodeClient, Reacher, add_node_options, maps, pairs, tls_of
+from redraft.cli.client import LOOK_SECONDS, NO_ANSWER, NodeClient, Reacher, Tls, add_node_options, maps, pairs, tls_of
 from redraft.cli.parser import Parser
 from redraft.cli.progress import ProgressLine
 from redraft.cli.slot_moves import size
@@ -50,8 +50,10 @@ def run(words: list[str]) -> int:
     path = Path(options.rdb)
     if os.path.isdir(path) or os.path.isfile(path.parent):
         raise UserError(f"redraft: {path} is no place for a file")
-    reach = Reacher(options.node_address, options.password, tls_of(parser, options))
-    table = _table(reach)
+    tls = tls_of(parser, options)
+    reach = Reacher(options.node_address, options.password, tls)
+    with reach() as node:
+        table = _table(node)
     if table["moves"]:  # their keys might be missed, or be exported twice
         raise UserError("redraft: slots are on their way from one shard to another: see redraft moves", exit_code=4)
     shards = Shards(reach)
@@ -70,7 +72,7 @@ def run(words: list[str]) -> int:
             file.end()
             out.flush()
             os.fsync(out.fileno())
-        if _have_slots_moved(reach, table):
+        if _have_slots_moved(reach, table, tls):
             raise UserError(_MOVED, exit_code=4)
         found = RdbSource(part, Selection((), ())).look(lambda done: line.show(f"reading it {100 * done:.0f} %"))
         part.rename(path)
@@ -84,25 +86,31 @@ def run(words: list[str]) -> int:
     return 0
 
 
-def _table(reach: Reacher, address: str = "") -> dict[str, Any]:
-    """The config table of the node at an address, or of one of those named. Raises UserError."""
-    with reach(address) as node:
-        return pairs(node("REDRAFT", "TABLE"))
-
-
-def _have_slots_moved(reach: Reacher, first: dict[str, Any]) -> bool:
-    """Whether any node knows of a move that the `first` table lacks. All are asked, since the node that has told that
-    one may be cut off from the others. Raises UserError."""
-    tables, nodes = [_table(reach)], maps(first["nodes"])
-    for node in nodes if len(nodes) > 1 else ():
-        with suppress(UserError):  # the user is told that it does not answer
-            tables.append(_table(reach, node["address"]))
+def _have_slots_moved(reach: Reacher, first: dict[str, Any], tls: Tls | None) -> bool:
+    """Whether any node knows of a move that the `first` config table lacks. All are asked, since the node that has told
+    that one may be cut off from the others. Raises UserError."""
+    with reach() as node:
+        tables, members = [_table(node)], maps(first["nodes"])
+    for member in members if len(members) > 1 else ():
+        try:
+            with NodeClient(member["address"], node.password, tls, LOOK_SECONDS) as other:
+                table = _table(other)
+        except UserError as error:
+            print(f"{error}; it cannot be asked whether slots have moved", file=sys.stderr)
+            continue
+        # Behind a tunnel the address may be that of another cluster.
+        if member["incarnation"] in [each["incarnation"] for each in maps(table["nodes"])]:
+            tables.append(table)
     return any(each["version"] > first["version"] and _layout(each) != _layout(first) for each in tables)
+
+
+def _table(node: NodeClient) -> dict[str, Any]:
+    return pairs(node("REDRAFT", "TABLE"))
 
 
 def _layout(table: dict[str, Any]) -> object:
     """What a move changes in a config table. Earlier versions do not tell the last move."""
-    return table["moves"], table.get("last-move"), [shard["slots"] for shard in maps(table["shards"])]
+    return table["moves"], table.get("last-move", 0), [shard["slots"] for shard in maps(table["shards"])]
 
 
 def _take(node: NodeClient, number: int, file: file_writer.FileWriter, line: ProgressLine) -> None:

@@ -54,13 +54,14 @@ class Hearing:
         self._may_be_lost = self.most_forgot and _are_most(self._forgetful - new, filter(None, later))
         self._asked = self._named() - gone - {raft.id}
         has_most = 2 * (len(self._asked & answers.keys()) + 1) > len(self._asked) + 1
-        self.may_give_up = (self._may_be_lost or (has_most and is_new)) and not raft.conf.is_unknown
-        """Whether this member may go on without the awaited nodes, once it has waited for them. One that has nothing of
-        the group cannot judge that: whoever names it may be far behind."""
-        knows_no_other = raft.is_alone or raft.conf.is_unknown or self._is_only_candidate()
-        if knows_no_other or not gone.isdisjoint(self._newest_voters()):
+        is_only_candidate = self._asked <= answers.keys() and self._is_only_candidate()
+        if raft.is_alone or raft.conf.is_unknown or is_only_candidate or not gone.isdisjoint(self._newest_voters()):
             # Where no voter is left that could name those who came later, any node may have come.
             self._asked |= nodes - gone - {raft.id}
+        is_needed = self._may_be_lost or (is_only_candidate and self._is_only_candidate())  # by all answers, too
+        self.may_give_up = (is_needed or (has_most and is_new)) and not raft.conf.is_unknown
+        """Whether this member may go on without the awaited nodes, once it has waited for them. One that has nothing of
+        the group cannot judge that: whoever names it may be far behind."""
         self.awaited = sorted(self._asked - answers.keys())
         """The nodes that must be heard, and have not answered."""
 
@@ -104,7 +105,7 @@ class Hearing:
         """Whether this member has the best log, and nobody who remembers could lead: they have not yet got the entry
         that makes them voters. Nothing from that entry on can have been committed by their acknowledgements."""
         raft, heard = self._raft, self._heard()
-        could_lead = [peer in told.voters for peer, told in heard.items() if not told.forgetful]
+        could_lead = [peer in told.voters and not told.has_left for peer, told in heard.items() if not told.forgetful]
         is_best = all(told.log_end <= raft.log_end() for told in heard.values())
         return raft.id in voters_of(raft) and is_best and bool(could_lead) and not any(could_lead)
 

@@ -28,7 +28,7 @@ last second from them, which is what `everysec` allows, so they wait but a momen
 the others may have days that are missing here, and be on their way: they are waited for until they count as gone
 (`node-gone-after`). With `appendfsync always` any loss counts as such a disk, since no power cut can have caused it.
 A shard goes on then only if the config group has a leader, its table names this node for the shard, and the absent
-nodes are too few to be its voters: else it may be served by others, from whom this node is cut off.
+nodes are too few to be a majority of its nodes: else others may serve it, from whom this node is cut off.
 
 What cannot be recognised: a node whose whole disk went back (a snapshot of a volume or of a virtual machine), when
 nobody is there who knows that it had more. Of three nodes, one was cut off, the second acknowledged what the third
@@ -421,9 +421,9 @@ class Memory:
         if group not in lives.put_back and (lives.forgotten[group] == NEW or settings.appendfsync != "always"):
             return elections > PATIENCE_ELECTIONS
         is_over = 0 < settings.node_gone_after * 1000 <= elections * settings.election_timeout
-        return is_over and (group == CONFIG_GROUP or self._is_served_by_nobody(group))
+        return is_over and (group == CONFIG_GROUP or self._is_served_by_nobody(group, raft))
 
-    def _is_served_by_nobody(self, group: GroupId) -> bool:
+    def _is_served_by_nobody(self, group: GroupId, raft: RaftNode) -> bool:
         """Whether a shard is still this node's by the current table, and its unheard nodes are too few to serve it."""
         node, table = self._node, self._node.config.table
         if not self._has_current_table():
@@ -431,10 +431,11 @@ class Memory:
         if not table.copies:
             return True
         shard = table.shards.get(group)
-        if shard is None or node.id not in shard.replicas:
+        if shard is None or node.id not in (holders := {*shard.replicas, *shard.leaving}):
             return False
-        unheard = {*shard.replicas, *shard.leaving}.intersection(self._awaited[group])
-        return 2 * len(unheard) < len(shard.replicas)
+        unheard = holders - self._answers(group).keys() - {node.id}
+        # Where a shard has had a single voter, any of its nodes may be that now.
+        return not unheard if raft.is_alone else 2 * len(unheard) < len(shard.replicas)
 
     def _has_current_table(self) -> bool:
         """Whether the config group has a leader, and this node has applied all that was committed before this life."""

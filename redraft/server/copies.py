@@ -153,7 +153,7 @@ class Copies:
                 await self._flush(groups)
                 for group, directory in zip(groups, directories, strict=True):
                     await self._copy(group, directory)
-                if len(groups) > 1 and (self._node.config.table.moves or not await self._fit(groups, directories)):
+                if is_file and (self._node.config.table.moves or not await self._fit(groups, directories)):
                     raise StorageError("slots are on their way from one shard to another: ask again later")
                 has_begun = True
                 await self._send(session, _pieces(directories, groups, parts, is_file=is_file))

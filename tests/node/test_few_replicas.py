@@ -1417,7 +1417,8 @@ def name_a_second_voter_unheard(fleet: Fleet) -> None:
     assert (leader.conf.voters, learner.conf.voters) == ((2, 3), (2,))
 
 
-def test_the_only_voter_that_has_named_a_second_one_and_is_put_back_hears_all_nodes() -> None:
+@pytest.mark.parametrize("comes_back", [True, False], ids=["the absent node comes", "it counts as gone"])
+def test_the_only_voter_that_has_named_a_second_one_and_is_put_back_hears_all_nodes(comes_back: bool) -> None:
     """In a life that it has forgotten, it may have given the shard to any of them."""
     fleet = fleet_of_singles(5)
     name_a_second_voter_unheard(fleet)
@@ -1427,9 +1428,43 @@ def test_the_only_voter_that_has_named_a_second_one_and_is_put_back_hears_all_no
     fleet.start(2)
     run(fleet, 8000)
     assert [fleet[node].node.sides[1].shard.raft.leader for node in (2, 3)] == [None, None]
-    fleet.start(4)
+    if comes_back:
+        fleet.start(4)
+    else:
+        fleet[2].settings.node_gone_after = 1
     run(fleet, 8000)
     assert say(fleet, fleet[1].connect(), "GET a") == [b"1"]
+
+
+def test_the_only_voter_that_has_named_a_second_one_takes_no_former_voter_for_a_candidate() -> None:
+    fleet = fleet_of_singles(5)
+    client = fleet[1].connect()
+    say(fleet, client, "REDRAFT REPLICAS 2 2 4 5")
+    run(fleet, 3000)
+    fleet.kill(4)  # so it lets go with a log by which it votes
+    say(fleet, client, "REDRAFT REPLICAS 2 2")
+    run(fleet, 4000)
+    fleet.start(4)
+    run(fleet, 4000)
+    name_a_second_voter_unheard(fleet)
+    fleet.kill(2)
+    fleet[2].born_ns += 1
+    fleet.start(2)
+    run(fleet, 8000)
+    assert say(fleet, fleet[1].connect(), "GET a") == [b"1"]
+
+
+def test_a_former_holder_does_not_go_on_without_the_only_voter_that_is_to_get_two_more() -> None:
+    fleet = fleet_of_singles(5)
+    forget_a_move(fleet, fleet[2].copy(), is_copy=True)
+    fleet.cut(3)
+    fleet[1].node.changes.ask(Place(GroupId(2), (NodeId(2), NodeId(3), NodeId(4))), lambda _: None)
+    run(fleet, 500)
+    assert fleet[1].node.config.table.shards[GroupId(2)].replicas == (2, 3, 4)
+    fleet.start(2)
+    fleet[2].settings.node_gone_after = 2
+    run(fleet, 8000)
+    assert fleet[2].node.sides[1].shard.raft.leader is None
 
 
 def test_the_only_voter_that_has_named_a_second_one_and_is_put_back_leads_again() -> None:

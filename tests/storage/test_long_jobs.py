@@ -71,6 +71,22 @@ async def test_copies_of_shards_between_which_slots_have_moved_are_not_sent(
     assert "slots are on their way" in str(replies[0])
 
 
+async def test_the_only_shard_is_not_sent_for_everything_when_it_was_divided_meanwhile(
+    open_node: Callable[..., Any],
+) -> None:
+    node = filled(open_node)
+    async with trio.open_nursery() as nursery:
+        node.node.copier = Copies(node.node, REACTOR, node.storages, nursery.start_soon)
+        node.execute([b"SYNC"])
+        asker, node.session = node.session, node.node.open_session("other", "node")
+        move(node, b"REDRAFT SPLIT 1")
+        node.session = asker
+        while not (replies := node.tick()):
+            await trio.lowlevel.checkpoint()
+        nursery.cancel_scope.cancel()
+    assert "slots are on their way" in str(replies[0])
+
+
 def test_a_digest_that_finds_damage_is_of_the_image_that_is_made_anew(open_node: Callable[..., Any]) -> None:
     node = filled(open_node)
     flip(node.image.path, value(KEYS[20])[100:120])
