@@ -55,7 +55,9 @@ class Hearing:
         self._asked = self._named() - gone - {raft.id}
         has_most = 2 * (len(self._asked & answers.keys()) + 1) > len(self._asked) + 1
         is_only_candidate = self._asked <= answers.keys() and self._is_only_candidate()
-        if raft.is_alone or raft.conf.is_unknown or is_only_candidate or not gone.isdisjoint(self._newest_voters()):
+        self.was_alone = raft.is_alone or is_only_candidate
+        """Whether this member was the only voter, by all that it and those whom it names know."""
+        if self.was_alone or raft.conf.is_unknown or not gone.isdisjoint(self._newest_voters()):
             # Where no voter is left that could name those who came later, any node may have come.
             self._asked |= nodes - gone - {raft.id}
         is_needed = self._may_be_lost or (is_only_candidate and self._is_only_candidate())  # by all answers, too

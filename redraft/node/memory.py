@@ -388,7 +388,7 @@ class Memory:
         """Tell Raft how far this node must catch up, once it has heard all voters or may stop waiting for them."""
         hearing = self._hearing(group, raft)
         self._awaited[group] = hearing.awaited
-        if hearing.awaited and not (hearing.may_give_up and self._has_waited(group, raft)):
+        if hearing.awaited and not (hearing.may_give_up and self._has_waited(group, raft, hearing)):
             return
         floor, term, may_stand, is_remembered = hearing.conclude()
         if raft.is_alone and not hearing.awaited:
@@ -414,16 +414,16 @@ class Memory:
         nodes = voters_of(node.config.raft).union(node.config.table.nodes, *of_config)
         return Hearing(raft, answers, is_new=self._lives.forgotten[group] == NEW, gone=gone, nodes=nodes)
 
-    def _has_waited(self, group: GroupId, raft: RaftNode) -> bool:
+    def _has_waited(self, group: GroupId, raft: RaftNode, hearing: Hearing) -> bool:
         """Whether this node has waited long enough for the absent voters."""
         elections = self._forgetful_ticks / raft.election_ticks
         settings, lives = self._node.settings, self._lives
         if group not in lives.put_back and (lives.forgotten[group] == NEW or settings.appendfsync != "always"):
             return elections > PATIENCE_ELECTIONS
         is_over = 0 < settings.node_gone_after * 1000 <= elections * settings.election_timeout
-        return is_over and (group == CONFIG_GROUP or self._is_served_by_nobody(group, raft))
+        return is_over and (group == CONFIG_GROUP or self._is_served_by_nobody(group, hearing))
 
-    def _is_served_by_nobody(self, group: GroupId, raft: RaftNode) -> bool:
+    def _is_served_by_nobody(self, group: GroupId, hearing: Hearing) -> bool:
         """Whether a shard is still this node's by the current table, and its unheard nodes are too few to serve it."""
         node, table = self._node, self._node.config.table
         if not self._has_current_table():
@@ -435,7 +435,7 @@ class Memory:
             return False
         unheard = holders - self._answers(group).keys() - {node.id}
         # Where a shard has had a single voter, any of its nodes may be that now.
-        return not unheard if raft.is_alone else 2 * len(unheard) < len(shard.replicas)
+        return not unheard if hearing.was_alone else 2 * len(unheard) < len(shard.replicas)
 
     def _has_current_table(self) -> bool:
         """Whether the config group has a leader, and this node has applied all that was committed before this life."""

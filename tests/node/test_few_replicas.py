@@ -1454,6 +1454,28 @@ def test_the_only_voter_that_has_named_a_second_one_takes_no_former_voter_for_a_
     assert say(fleet, fleet[1].connect(), "GET a") == [b"1"]
 
 
+def test_a_former_holder_whose_other_voter_has_left_waits_for_who_has_the_shard_now() -> None:
+    fleet = fleet_of_singles(5)
+
+    def hold_at(*nodes: int) -> None:
+        fleet[1].node.changes.ask(Place(GroupId(2), tuple(map(NodeId, nodes))), lambda _: None)
+        run(fleet, 3500)
+
+    hold_at(2, 3)
+    put_back = fleet[2].copy()
+    hold_at(2)
+    hold_at(4)
+    fleet.kill(2)
+    fleet.cut(4)
+    hold_at(2, 3, 5)
+    put_back()
+    fleet[2].born_ns += 1
+    fleet.start(2)
+    fleet[2].settings.node_gone_after = 2
+    run(fleet, 8000)
+    assert not fleet[2].node.memory.lost
+
+
 def test_a_former_holder_does_not_go_on_without_the_only_voter_that_is_to_get_two_more() -> None:
     fleet = fleet_of_singles(5)
     forget_a_move(fleet, fleet[2].copy(), is_copy=True)
