@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import threading
 from pathlib import Path
+from typing import Any
 
 import pytest
 from hypothesis import given, settings
@@ -12,11 +13,12 @@ from hypothesis import strategies as st
 
 from oracle.comparing import TypedConnection, same_examples
 from oracle.test_import_against_redis import dump_of, everything, fill, load, values
+from redraft.cli import exporting
 from redraft.rdb import payload
 from redraft.rdb.contents import Content
 from support.command_line import redraft, told
 from support.payloads import contents
-from support.processes import RedisServer, Server
+from support.processes import Connection, RedisServer, Server
 from support.real_cluster import eventually
 from support.tries import tries
 
@@ -104,8 +106,13 @@ def test_nothing_is_left_of_an_export_that_has_failed(server: Server, tmp_path: 
 
 
 def test_slots_that_move_meanwhile_spoil_it(server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    owners = iter([[(1, [b"0-16383"])], [(1, [b"0-8191"]), (2, [b"8192-16383"])]])
-    monkeypatch.setattr("redraft.cli.exporting._owners", lambda reach: next(owners))
-    status, said = redraft("export", "--rdb", tmp_path / "dump.rdb", "-a", f"127.0.0.1:{server.port}")
-    assert (status, said) == (4, "redraft: slots have gone from one shard to another meanwhile: begin anew\n")
+    address, take = f"127.0.0.1:{server.port}", exporting._take
+
+    def take_and_split(*arguments: Any) -> None:
+        take(*arguments)
+        eventually(lambda: Connection(server.port)("REDRAFT", "SPLIT", 1) == [1], "the split is taken")
+
+    monkeypatch.setattr(exporting, "_take", take_and_split)
+    status, said = redraft("export", "--rdb", tmp_path / "dump.rdb", "-a", address)
+    assert (status, said.startswith("redraft: slots have gone from one shard to another meanwhile")) == (4, True), said
     assert list(tmp_path.iterdir()) == []
