@@ -110,7 +110,7 @@ def test_slots_that_move_meanwhile_spoil_it(server: Server, tmp_path: Path, monk
 
     def take_and_split(*arguments: Any) -> None:
         take(*arguments)
-        eventually(lambda: Connection(server.port)("REDRAFT", "SPLIT", 1) == [1], "the split is taken")
+        eventually(lambda: Connection(server.port)("REDRAFT", "SPLIT", 1) == [1])
 
     monkeypatch.setattr(exporting, "_take", take_and_split)
     status, said = redraft("export", "--rdb", tmp_path / "dump.rdb", "-a", address)
