@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import threading
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -105,7 +106,10 @@ def test_nothing_is_left_of_an_export_that_has_failed(server: Server, tmp_path: 
     assert list(tmp_path.iterdir()) == []
 
 
-def test_slots_that_move_meanwhile_spoil_it(server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slots_that_move_meanwhile_spoil_it(
+    start: Callable[..., Server], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server = start()  # the one that other tests share must keep its single shard
     address, take = f"127.0.0.1:{server.port}", exporting._take
 
     def take_and_split(*arguments: Any) -> None:
@@ -115,4 +119,4 @@ def test_slots_that_move_meanwhile_spoil_it(server: Server, tmp_path: Path, monk
     monkeypatch.setattr(exporting, "_take", take_and_split)
     status, said = redraft("export", "--rdb", tmp_path / "dump.rdb", "-a", address)
     assert (status, said.startswith("redraft: slots have gone from one shard to another meanwhile")) == (4, True), said
-    assert list(tmp_path.iterdir()) == []
+    assert list(tmp_path.glob("dump*")) == []
