@@ -271,8 +271,11 @@ _LIVE = (
          "What this node shares with others that may fail together with it: a rack, a data centre. Replicas of a shard "
          "are in different zones where there are some.", settled=True),
     _row(RAFT, "bootstrap", Switch(), "no",
-         "For the first start of the first node of a cluster that others will join. With a cluster-secret it is needed "
-         "where the directory is empty and neither initial-cluster nor join is given; leave it out afterwards.",
+         "Start a new cluster on an empty directory. Give it once, at the first start of the first node.",
+         settled=True),
+    _row(RAFT, "require-bootstrap", Switch(), "no",
+         "Refuse to start on an empty directory without bootstrap, initial-cluster, await-cluster or join, so that a "
+         "member that lost its data cannot start a second cluster. Recommended for every cluster.",
          settled=True),
     _row(RAFT, "processes", IntOrAuto(1, 64), "1",
          "Run so many nodes on this machine, of one cluster, since each uses one core; auto: one for each core. "

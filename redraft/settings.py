@@ -57,6 +57,7 @@ class Settings:
     archive_log: str
     bind: tuple[str, ...]
     bootstrap: bool
+    require_bootstrap: bool
     busy_reply_threshold: int
     client_output_buffer_limit: OutputLimits
     client_query_buffer_limit: int

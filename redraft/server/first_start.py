@@ -1,11 +1,9 @@
-"""Who a node is, when its directory does not say: the first of a new cluster, one of those that found it by a list, or
-one that joins.
+"""The identity of a node with an empty directory: it bootstraps a cluster, alone or from a list, or joins one.
 
-An empty directory may be new, or that of a node whose data is gone. A node that founds a cluster by a list asks all
-listed nodes (`node.founding`), and one that joins is given a new name; a node alone can ask nobody. So a node with a
-`cluster-secret`, which implies other nodes, founds a cluster alone only with `--bootstrap`: otherwise its usual command
-line would, on an emptied directory, quietly make a second cluster at the address of a member of the first.
-And whoever is about to found one listens first whether members that it knows nothing of dial it (`callers`).
+An empty directory is either new or that of a member that lost its data. Bootstrapping in the second case would create
+a second cluster at a member's address. So a node first probes for existing members (`callers`), and initial members
+also ask each other (`node.founding`). The probe misses members that are down; `require-bootstrap` closes that gap by
+making a lone bootstrap explicit.
 """
 
 from __future__ import annotations
@@ -62,11 +60,11 @@ def are_on_one_host(members: dict[NodeId, str]) -> bool:
 def may_found_again(settings: Settings, members: dict[NodeId, str]) -> bool:
     """Whether this start would found a cluster, at a port that a member of another may have had. Raises
     StorageError."""
-    if settings.join or settings.await_cluster or not settings.port:
+    if settings.join or settings.await_cluster or not (settings.port or settings.tls_port):
         return False
     if settings.shared_port and members and are_on_one_host(members):
         return False  # the supervisor of this machine's processes has listened for all of them
-    is_allowed = members or settings.bootstrap or not settings.cluster_secret
+    is_allowed = members or settings.bootstrap or not settings.require_bootstrap
     return bool(is_allowed) and read_identity(Path(settings.dir)) is None
 
 
@@ -149,12 +147,18 @@ def _first(
             return _invited(told)
         settings.join = told.address
         return trio.run(ask_to_join, settings, address, certificates.peer, listeners)
-    if known is None and settings.cluster_secret and not settings.bootstrap:
+    if known is None and settings.require_bootstrap and not settings.bootstrap:
         raise UserError(
             f"redraft: {settings.dir} has no data: with --bootstrap this node is the first of a new cluster, with "
             "--join HOST:PORT it joins one. If it was of a cluster before, its data is gone: have it join, and take "
             "its old number out with redraft remove"
         )
+    if known is None and settings.cluster_secret and not settings.bootstrap:
+        log.warning(
+            "%s has no data and no existing member was detected: starting a new cluster. If this node lost its data, "
+            "stop it, empty the directory and use --join. Set require-bootstrap yes to refuse such a start without "
+            "--bootstrap", settings.dir,
+        )  # fmt: skip
     return alone(settings.initial_shards, _replicas(settings)) if known is None else None
 
 

@@ -266,7 +266,7 @@ def test_a_copy_is_told_to_stop_and_who_is_of_another_cluster_does_not_count(nod
     assert "the link to node 2 is lost" not in servers[0].output + servers[2].output
     servers[2].kill()
     shutil.rmtree(servers[2].directory)
-    again = Server(servers[2].directory, "--cluster-secret", "s", "--port", str(servers[2].port))
+    again = Server(servers[2].directory, "--require-bootstrap", "yes", "--port", str(servers[2].port))
     assert again.wait() == 1
     assert "has no data: with --bootstrap this node is the first of a new cluster" in again.output
     nodes.found("elsewhere").stop()
@@ -275,7 +275,7 @@ def test_a_copy_is_told_to_stop_and_who_is_of_another_cluster_does_not_count(nod
     assert (row["answers"], row["state"], row["term"]) == (0, "of another cluster", None)
 
 
-@pytest.mark.parametrize("how", ["", "--cluster-secret s --bootstrap", "--cluster-secret s --initial-cluster 1={}"])
+@pytest.mark.parametrize("how", ["", "--cluster-secret s", "--cluster-secret s --initial-cluster 1={}"])
 def test_a_wiped_founder_that_is_started_by_its_old_command_founds_nothing(nodes: Nodes, how: str) -> None:
     port = free_port()
     words = how.format(f"127.0.0.1:{port}").split()

@@ -42,13 +42,24 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "data"
 
 
-def test_with_a_secret_a_node_says_whether_it_founds_or_joins(path: Path) -> None:
+@pytest.mark.parametrize("secret", [(), ("--cluster-secret", "s")])
+def test_require_bootstrap_refuses_an_implicit_bootstrap(path: Path, secret: tuple[str, ...]) -> None:
+    strict = (*secret, "--require-bootstrap", "yes")
     with pytest.raises(UserError, match="has no data: with --bootstrap this node is the first of a new cluster"):
-        identity(path, "--cluster-secret", "s")
+        identity(path, *strict)
     assert not path.exists(), "a refusal leaves nothing behind"
-    founded = identity(path, "--cluster-secret", "s", "--bootstrap")
+    founded = identity(path, *strict, "--bootstrap")
     assert not founded.founding
-    assert identity(path, "--cluster-secret", "s") == founded, "afterwards its directory says it"
+    assert identity(path, *strict) == founded
+
+
+@pytest.mark.parametrize("ports", [{"port": 7001}, {"port": 0, "tls_port": 7001}])
+def test_an_implicit_bootstrap_with_a_secret_probes_and_warns_once(
+    path: Path, caplog: pytest.LogCaptureFixture, ports: dict[str, int]
+) -> None:
+    assert first_start.may_found_again(Settings(dir=str(path), cluster_secret=b"s", **ports), {})
+    assert identity(path, "--cluster-secret", "s") == identity(path, "--cluster-secret", "s")
+    assert caplog.text.count("starting a new cluster") == 1
 
 
 def test_without_a_secret_a_node_alone_need_say_nothing(path: Path) -> None:

@@ -1,4 +1,4 @@
-image: redraft:0.1.0
+image: redraft:0.2.0
 
 # Nodes that found the cluster. It is not changed later: for more nodes raise `nodes`.
 founders: 3
