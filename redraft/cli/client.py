@@ -17,7 +17,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple, Protocol
 
-from redraft.addresses import split_address
+from redraft.addresses import DEFAULT_PORT as DEFAULT_PORT
+from redraft.addresses import parse_endpoints, split_address, with_port
 from redraft.errors import UserError
 from redraft.resp.client import NOTHING, BadReplyError, ErrorReply, ReplyReader
 from redraft.shard.entry import pack
@@ -29,7 +30,6 @@ MEANWHILE_SECONDS = 0.2
 """The interval at which `meanwhile` is called while a reply is awaited."""
 MOST_LOST = 3
 """When this many nodes were lost during one command, it is sent to no other: the command may be the cause."""
-DEFAULT_PORT = 6379
 PASSWORD_VARIABLE = "REDISCLI_AUTH"
 """The same variable as redis-cli's. Other users of the machine can see arguments, but not the environment."""
 
@@ -189,11 +189,40 @@ class NodeClient:
         self._socket.close()
 
 
+class NodeAddresses(argparse.Action):
+    """Stores addresses or URLs as comma-separated HOST:PORT, which is safe to print. A URL's scheme and password go to
+    the options of `add_access_options`; an explicit --password takes precedence."""
+
+    def __call__(
+        self, parser: argparse.ArgumentParser, options: argparse.Namespace, values: Any, flag: str | None = None
+    ) -> None:
+        """Raises UserError."""
+        try:
+            self._store(options, [values] if isinstance(values, str) else values)
+        except ValueError as error:
+            raise UserError(f"redraft: {error}", exit_code=2) from None
+
+    def _store(self, options: argparse.Namespace, words: list[str]) -> None:
+        endpoints = [endpoint for word in words for endpoint in parse_endpoints(word)]
+        credentials = [endpoint.credentials() for endpoint in endpoints]
+        passwords = {password for _, password in credentials if password}
+        uses_tls = {endpoint.tls for endpoint in endpoints if endpoint.tls is not None}
+        if len(passwords) > 1 or len(uses_tls) > 1:
+            raise ValueError("the URLs of one cluster must have the same scheme and password")
+        if any(user not in ("", "default") for user, _ in credentials):
+            raise ValueError("a node has only the user 'default'; use redis://default:PASSWORD@HOST")
+        if any(endpoint.database for endpoint in endpoints):
+            raise ValueError("a node's address cannot select a database; remove the number from the end of the URL")
+        setattr(options, self.dest, ",".join(endpoint.address for endpoint in endpoints))
+        options.tls = options.tls or any(uses_tls)
+        options.password = options.password or next(iter(passwords), "")
+
+
 def add_node_options(parser: argparse.ArgumentParser) -> None:
     """Add the options that name the nodes to connect to, and those of `add_access_options`."""
     parser.add_argument(
-        "--node-address", "-a", default="127.0.0.1", metavar="HOST[:PORT]",
-        help="any node, or several with commas between them: the first that answers is asked",
+        "--node-address", "-a", action=NodeAddresses, default="127.0.0.1", metavar="HOST[:PORT]",
+        help="any node, also as a redis:// or rediss:// URL; of a comma-separated list, the first that answers is used",
     )  # fmt: skip
     add_access_options(parser)
 
@@ -215,13 +244,6 @@ def tls_of(parser: argparse.ArgumentParser, options: argparse.Namespace) -> Tls 
     if options.cacert or options.cert or options.key:
         parser.error("--cacert, --cert and --key need --tls")
     return None
-
-
-def with_port(address: str) -> str:
-    """HOST:PORT of what may be HOST alone. A number alone is left as it is: it is no host, but a port without one."""
-    host, colon, _ = address.rpartition(":")
-    has_port = colon and not address.endswith("]") and not host.endswith(":")
-    return address if has_port or not address or address.isdecimal() else f"{address}:{DEFAULT_PORT}"
 
 
 def _listed(addresses: str) -> list[str]:

@@ -15,6 +15,7 @@ from redraft.cli.client import (
     LOOK_SECONDS,
     NO_ANSWER,
     MismatchError,
+    NodeAddresses,
     NodeClient,
     RefusedError,
     Tls,
@@ -22,7 +23,6 @@ from redraft.cli.client import (
     maps,
     reach,
     tls_of,
-    with_port,
 )
 from redraft.cli.parser import Parser
 from redraft.cli.progress import ProgressLine
@@ -44,7 +44,9 @@ def run(words: list[str]) -> int:
         examples=("redraft cluster create db1:6379 db2:6379 db3:6379",),
     )
     parser.add_argument("what", choices=["create"])
-    parser.add_argument("addresses", nargs="+", metavar="HOST:PORT", help="the nodes, as they reach each other")
+    parser.add_argument(
+        "addresses", nargs="+", action=NodeAddresses, metavar="HOST:PORT", help="the nodes, as they reach each other"
+    )
     parser.add_argument("--shards", type=int, default=1, help="how many parts the data have (default: 1)")
     parser.add_argument(
         "--replicas", type=int, default=3, help="on how many nodes each of several shards is (default: 3)"
@@ -54,7 +56,7 @@ def run(words: list[str]) -> int:
     options = parser.parse_args(words)
     if not 1 <= options.shards <= MOST_SHARDS or not 1 <= options.replicas <= MOST_REPLICAS:
         parser.error(f"a cluster has 1 to {MOST_SHARDS} shards, each on 1 to {MOST_REPLICAS} nodes")
-    addresses = [with_port(address) for address in options.addresses]
+    addresses = options.addresses.split(",")
     _check(parser, addresses)
     create(addresses, options.shards, options.replicas, options.password, tls_of(parser, options))
     if options.json:
@@ -67,10 +69,7 @@ def run(words: list[str]) -> int:
 
 def _check(parser: Parser, addresses: list[str]) -> None:
     """End with the usage where the nodes could not found a cluster by these addresses: they would wait for ever."""
-    try:
-        hosts = [split_address(address)[0] for address in addresses]
-    except ValueError as error:
-        parser.error(str(error))
+    hosts = [split_address(address)[0] for address in addresses]
     here = [address for address, host in zip(addresses, hosts, strict=True) if is_loopback(host)]
     if here and len(here) < len(addresses):
         parser.error(f"each machine takes {here[0]} for itself: name the node as the others reach it")

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from importlib import import_module
 
 from redraft import __version__
+from redraft.cli.redaction import redact_arguments
 from redraft.errors import RedraftError, UserError
 
 USAGE = """\
@@ -80,15 +81,16 @@ def load(words: list[str]) -> None:
 
 def main(argv: list[str] | None = None) -> int:
     """Run the command line; its exit status."""
+    words = sys.argv[1:] if argv is None else argv
     try:
-        status = _run(sys.argv[1:] if argv is None else argv)
+        status = _run(words)
         sys.stdout.flush()
         return status
     except UserError as error:
-        print(error, file=sys.stderr)
+        print(redact_arguments(str(error), words), file=sys.stderr)
         return error.exit_code
     except RedraftError as error:
-        print(f"redraft: {error}", file=sys.stderr)
+        print(redact_arguments(f"redraft: {error}", words), file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         return 130

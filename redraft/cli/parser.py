@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import argparse
-from typing import Any
+from typing import Any, NoReturn
+
+from redraft.errors import UserError
 
 
 class Parser(argparse.ArgumentParser):
@@ -12,6 +14,10 @@ class Parser(argparse.ArgumentParser):
     def __init__(self, *, examples: tuple[str, ...], **more: Any) -> None:
         super().__init__(**more)
         self._examples = examples
+
+    def error(self, message: str) -> NoReturn:
+        """Raise a usage error. `main` prints it, after removing any password that it quotes."""
+        raise UserError(f"{self.format_usage()}{self.prog}: error: {message}", exit_code=2)
 
     def format_help(self) -> str:
         """The help, with each example on a line of its own, to be copied."""

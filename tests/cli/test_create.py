@@ -25,13 +25,10 @@ from redraft.errors import UserError
         (("10.0.0.1:", "10.0.0.2"), "'10.0.0.1:' is not HOST:PORT"),
     ],
 )
-def test_a_list_that_cannot_be_right_is_refused(
-    addresses: tuple[str, ...], said: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    with pytest.raises(SystemExit) as ended:
+def test_a_list_that_cannot_be_right_is_refused(addresses: tuple[str, ...], said: str) -> None:
+    with pytest.raises(UserError, match=said) as raised:
         create.run(["create", *addresses])
-    assert ended.value.code == 2
-    assert said in capsys.readouterr().err
+    assert raised.value.exit_code == 2
 
 
 def test_a_node_that_is_still_starting_is_waited_for_but_not_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:

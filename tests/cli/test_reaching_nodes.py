@@ -13,7 +13,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from redraft.cli.client import PASSWORD_VARIABLE, NodeClient, Reacher, with_port
+from redraft.cli.client import PASSWORD_VARIABLE, NodeClient, Reacher, Tls, add_node_options, tls_of
+from redraft.cli.parser import Parser
 from redraft.errors import UserError
 from support.processes import Server, free_port
 
@@ -26,15 +27,45 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
     server.kill()
 
 
+@pytest.mark.parametrize("url", ["redis://:s3cret@{}", "REDIS://default:s3%63ret@{}/0", "redis://s3cret@{}/"])
+def test_a_url_gives_address_and_password(server: Server, redraft: Callable[..., Any], url: str) -> None:
+    for words in (("health",), ("members",), ("top",), ("moves",), ("changes", "1")):
+        done = redraft(*words, "-a", url.format(f"127.0.0.1:{server.port}"))
+        assert (done.status, done.err) == (0, "")
+
+
+def test_rediss_turns_tls_on_and_the_password_flag_wins() -> None:
+    parser = Parser(examples=())
+    add_node_options(parser)
+    for words in (["-a", "rediss://:url@db1", "--password", "flag"], ["--password", "flag", "-a", "rediss://:url@db1"]):
+        options = parser.parse_args(words)
+        assert (options.node_address, options.password, tls_of(parser, options)) == ("db1:6379", "flag", Tls())
+
+
 @pytest.mark.parametrize(
-    ("written", "meant"),
+    ("line", "cause"),
     [
-        ("db1", "db1:6379"), ("10.0.0.1", "10.0.0.1:6379"), ("db1:7001", "db1:7001"), ("[::1]", "[::1]:6379"),
-        ("[::1]:7001", "[::1]:7001"), ("::1", "::1:6379"), ("", ""),
+        ("status -a redis://:hunter2@{}", "WRONGPASS"),
+        ("status -a redis://:hunter2@{}/3", "cannot select a database"),
+        ("status -a redis://app:hunter2@{}", "only the user 'default'"),
+        ("status -a redis://:hunter2@{0},rediss://{0}", "same scheme and password"),
+        ("status -a redis://:hunter2@{0},redis://:other@{0}", "same scheme and password"),
+        ("status -u redis://:hunter2@{}", "unrecognized arguments: -u redis://***@127"),
+        ("status --pasword hunter2", "unrecognized arguments: --pasword ***"),
+        ("promote redis://:hunter2@{}", "invalid int value"),
+        ("promote --auth hunter2", "invalid int value"),
+        ("--password=hunter2 status", "--password=***"),
+        ("log dump redis://:hunter2@{}", "redis://***@127"),
+        ("server --check-config --join redis://:hunter2@{}", "is not HOST:PORT"),
     ],
-)  # fmt: skip
-def test_an_address_without_a_port_has_that_of_redis(written: str, meant: str) -> None:
-    assert with_port(written) == meant
+)
+def test_an_error_names_its_cause_but_no_password(
+    server: Server, redraft: Callable[..., Any], line: str, cause: str
+) -> None:
+    done = redraft(*line.format(f"127.0.0.1:{server.port}").split())
+    assert done.status != 0
+    assert cause in done.err
+    assert "hunter2" not in done.out + done.err
 
 
 def test_of_several_addresses_the_dead_are_named_and_the_next_is_asked(

@@ -150,10 +150,9 @@ def test_several_moves_are_cancelled_the_last_first_so_that_none_of_them_gets_it
 
 
 @pytest.mark.parametrize("words", [[], ["3", "--all"]])
-def test_a_cancel_is_of_some_moves_or_of_all(words: list[str], capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit):
+def test_a_cancel_is_of_some_moves_or_of_all(words: list[str]) -> None:
+    with pytest.raises(UserError, match="name the moves, or say --all"):
         command_line.run("cancel", words)
-    assert "name the moves, or say --all" in capsys.readouterr().err
 
 
 def test_the_owner_of_the_slots_tells_what_became_of_a_cancelled_move_that_the_cluster_has_forgotten() -> None:
@@ -277,10 +276,9 @@ def test_moves_are_told_to_people() -> None:
     assert [size(999), size(2_340), size(5_000_000_000)] == ["999 B", "2.3 kB", "5.0 GB"]
 
 
-def test_a_split_is_not_both_at_a_slot_and_into_halves(capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit):
+def test_a_split_is_not_both_at_a_slot_and_into_halves() -> None:
+    with pytest.raises(UserError, match="not allowed with"):
         command_line.run("split", ["1", "--at", "3000", "--into", "2", "-a", "127.0.0.1:1"])
-    assert "not allowed with" in capsys.readouterr().err
 
 
 def test_ctrl_c_names_only_the_moves_that_are_not_over(
