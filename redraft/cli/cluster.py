@@ -12,7 +12,6 @@ from __future__ import annotations
 import argparse
 import json
 import sys
-import time
 from collections.abc import Callable
 from functools import partial
 from socket import gethostname
@@ -27,11 +26,11 @@ from redraft.cli.client import (
     RefusedError,
     Tls,
     add_node_options,
-    maps,
     pairs,
     reach,
     tls_of,
 )
+from redraft.cli.leaders import balance_leaders, transfer_leader
 from redraft.cli.moving import differences, in_words, promote, rebalance_replicas, replicas, take_out
 from redraft.cli.parser import Parser
 from redraft.cli.slot_moves import (
@@ -48,11 +47,11 @@ from redraft.cli.slot_moves import (
     step_in_words,
     wait,
 )
-from redraft.cli.survey import NO_LEADER, STATUSES, Survey, members, survey, survey_here
+from redraft.cli.survey import NO_LEADER, NO_MAJORITY, STATUSES, Survey, members, survey, survey_here
 from redraft.cli.tables import lines_of
+from redraft.cli.versions import is_unsupported, read_shards, read_table, require_sharding, upgrade_needed
 from redraft.errors import UserError
 
-TRANSFER_SECONDS = 10.0
 SHOWN_OF_ASKED = (
     "cluster-id", "node-id", "leader-id", "term", "commit-index", "applied-index", "last-index", "feature-level",
 )  # fmt: skip
@@ -142,7 +141,7 @@ def run(name: str, words: list[str]) -> int:
         parser.add_argument("--dry-run", action="store_true", help="only tell what would be moved")
         parser.add_argument("--only", choices=("replicas", "slots"), help="leave the other as it is")
         parser.add_argument(
-            "--by", choices=MEASURES, default="keys",
+            "--by", choices=MEASURES,
             help="what all shards shall have as much of (default: keys, or slots where there are few keys)",
         )  # fmt: skip
     elif name == "table":
@@ -150,8 +149,7 @@ def run(name: str, words: list[str]) -> int:
     add_node_options(parser)
     parser.add_argument("--json", action="store_true", help="the answer as JSON")
     options = parser.parse_args(words)
-    if name == "cancel" and options.all == bool(options.moves):
-        parser.error("name the moves, or say --all")
+    _check_options(parser, name, options)
     tls = tls_of(parser, options)
     if name == "health":
         return _health(options, tls)
@@ -159,7 +157,7 @@ def run(name: str, words: list[str]) -> int:
         from redraft.cli import kubernetes  # loading it takes as long as all else
 
         if not kubernetes.is_for_good(kubernetes.ask(options.if_scaled_down), gethostname()):
-            print(f"{gethostname()} stays in the cluster")
+            print(json.dumps({"removed": None}) if options.json else f"{gethostname()} stays in the cluster")
             return 0
     again = Reacher(options.node_address, options.password, tls)
     try:
@@ -173,6 +171,9 @@ def run(name: str, words: list[str]) -> int:
             with AnyNode(again) as cluster:
                 answer = _change(name, cluster, again, options)
     except RefusedError as error:
+        if is_unsupported(error):
+            with again() as node:
+                raise upgrade_needed(node, str(error)) from error
         raise _explained(error) from error
     if options.json:
         print(json.dumps(answer))
@@ -209,6 +210,18 @@ def run(name: str, words: list[str]) -> int:
     return 0
 
 
+def _check_options(parser: Parser, name: str, options: argparse.Namespace) -> None:
+    """Reject arguments that are ambiguous or would be ignored."""
+    if name == "cancel" and options.all == bool(options.moves):
+        parser.error("name the moves, or say --all")
+    if name == "leave" and "," in options.node_address:
+        parser.error("leave removes the node that answers, so it takes one address; or use redraft remove ID")
+    if name == "leave" and options.if_scaled_down == "":
+        parser.error("--if-scaled-down needs the name of a StatefulSet")
+    if name == "rebalance" and options.only == "replicas" and options.by:
+        parser.error("--by applies to slots, which --only replicas excludes")
+
+
 def _already(name: str, options: argparse.Namespace) -> str:
     """Why a move, a split or a merge had nothing to do."""
     if name != "split":
@@ -232,16 +245,17 @@ def _look(name: str, node: NodeClient, options: argparse.Namespace, tls: Tls | N
         here |= {key: seen.here.get(key, 0) for key in ("moves", "last-move-pause-us")}
         return here | {"forgotten": forgotten, "nodes": seen.nodes, "health": seen.state, "wrong": seen.wrong}
     if name == "shards":
-        return maps(node("REDRAFT", "SHARDS"))
+        require_sharding(node, name)
+        return read_shards(node)
     if name == "table":
-        version = [] if options.version is None else [str(options.version)]
-        return _nested(node("REDRAFT", "TABLE", *version))
-    tables = [_nested(node("REDRAFT", "TABLE", str(version))) for version in (options.old, options.new)]
-    return list(differences(*tables))
+        return read_table(node, options.version)
+    return list(differences(read_table(node, options.old), read_table(node, options.new)))
 
 
 def _change(name: str, node: AnyNode, again: Reacher, options: argparse.Namespace) -> Any:
     """Run a sub-command that concerns the whole cluster, so that any node may be asked."""
+    if name not in ("promote", "transfer-leader"):
+        require_sharding(node, name)
     if name == "replicas":
         return replicas(node, options.shard, options.nodes)
     if name == "move":
@@ -261,14 +275,13 @@ def _change(name: str, node: AnyNode, again: Reacher, options: argparse.Namespac
         if options.only != "slots":
             answer["replicas"] = rebalance_replicas(node, partial(AnyNode, again), dry_run=options.dry_run)
         if options.only != "replicas":
-            answer["slots"] = rebalance_slots(node, options.by, again, dry_run=options.dry_run)
+            answer["slots"] = rebalance_slots(node, options.by or "keys", again, dry_run=options.dry_run)
         return answer
     if name == "balance-leaders":
-        node("REDRAFT", "BALANCE-LEADERS")
+        balance_leaders(node)
         return {"balanced": "leaders"}
     if name == "transfer-leader":
-        node("REDRAFT", "TRANSFER", str(options.node))
-        _wait(lambda: pairs(node("REDRAFT", "STATUS"))["leader-id"] == options.node)
+        transfer_leader(node, options.node)
         return {"leader-id": options.node}
     return promote(node, options.node)
 
@@ -336,26 +349,8 @@ def _print_status(answer: dict[str, Any]) -> None:
     print(answer["health"] + (":" if answer["wrong"] else ""))
     for sentence in answer["wrong"]:
         print(f"  {sentence}")
-    if answer["health"] == NO_LEADER:
+    if any(NO_MAJORITY in sentence for sentence in answer["wrong"]):
         print("if a majority is gone for good, redraft recover has one node go on alone: the one with most of the log")
-
-
-def _wait(look: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + TRANSFER_SECONDS
-    while not look():
-        if time.monotonic() > deadline:
-            raise UserError("redraft: leadership was not handed over in time; see redraft members", exit_code=5)
-        time.sleep(0.05)
-
-
-def _nested(flat: list[Any]) -> dict[str, Any]:
-    """The config table as RESP2 sends it."""
-    table = pairs(flat)
-    table["nodes"] = maps(table["nodes"])
-    table["shards"] = maps(table["shards"])
-    for shard in table["shards"]:
-        shard["slots"] = [slots.decode() for slots in shard["slots"]]
-    return table
 
 
 def _print_table(rows: list[dict[str, Any]]) -> None:

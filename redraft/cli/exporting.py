@@ -7,13 +7,12 @@ command line is wrong; 3 no node answers; 4 a node has refused.
 
 from __future__ import annotations
 
-import os
 import sys
 import time
-from pathlib import Path
 from typing import Any
 
 from redraft.cli.client import LOOK_SECONDS, NO_ANSWER, NodeClient, Reacher, Tls, add_node_options, maps, pairs, tls_of
+from redraft.cli.output_file import output_path, replacing
 from redraft.cli.parser import Parser
 from redraft.cli.progress import ProgressLine
 from redraft.cli.slot_moves import size
@@ -22,6 +21,7 @@ from redraft.cli.transfer.copy_end import CopyEnd
 from redraft.cli.transfer.rdb_source import RdbSource
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards
+from redraft.cli.versions import require_sharding
 from redraft.errors import UserError
 from redraft.node.families.connection import REDIS_VERSION
 from redraft.rdb import file_writer
@@ -47,43 +47,51 @@ def run(words: list[str]) -> int:
     add_node_options(parser)
     parser.add_argument("--json", action="store_true", help="the report as JSON")
     options = parser.parse_args(words)
-    path = Path(options.rdb)
-    if os.path.isdir(path) or os.path.isfile(path.parent):
-        raise UserError(f"redraft: {path} is no place for a file")
+    path = output_path(options.rdb)
     tls = tls_of(parser, options)
     reach = Reacher(options.node_address, options.password, tls)
     with reach() as node:
-        table = _table(node)
+        require_sharding(node, "export")
+        table, cluster_id = _table(node), _cluster_id(node)
     if table["moves"]:  # their keys might be missed, or be exported twice
         raise UserError("redraft: slots are on their way from one shard to another: see redraft moves", exit_code=4)
     shards = Shards(reach)
-    part = path.with_name(f"{path.name}.part")
     line = ProgressLine(tells_when_piped=True)
     began = time.monotonic()
     try:
-        with part.open("wb") as out:
-            file = file_writer.FileWriter(out.write)
-            file.add(
-                file_writer.note(b"redis-ver", REDIS_VERSION.encode()) + file_writer.note(b"ctime", b"%d" % time.time())
-            )
-            for index, number in enumerate(shards.numbers):
-                with shards.connect(index) as node:
-                    _take(node, number, file, line)
-            file.end()
-            out.flush()
-            os.fsync(out.fileno())
-        if _have_slots_moved(reach, table, tls):
-            raise UserError(_MOVED, exit_code=4)
-        found = RdbSource(part, Selection((), ())).look(lambda done: line.show(f"reading it {100 * done:.0f} %"))
-        part.rename(path)
+        with replacing(path) as part:
+            with part.open("wb") as out:
+                _write(file_writer.FileWriter(out.write), shards, cluster_id, line)
+            if _have_slots_moved(reach, table, tls):
+                raise UserError(_MOVED, exit_code=4)
+            found = RdbSource(part, Selection((), ())).look(lambda done: line.show(f"reading it {100 * done:.0f} %"))
     except OSError as error:
         raise UserError(f"redraft: {path}: {error.strerror or error}") from error
     finally:
         line.clear()
-        part.unlink(missing_ok=True)
     told = {"source": options.rdb, **report.of_found(found), "seconds": round(time.monotonic() - began, 1)}
     report.tell(told, as_json=options.json)
     return 0
+
+
+def _write(file: file_writer.FileWriter, shards: Shards, cluster_id: str, line: ProgressLine) -> None:
+    """Write the records of all shards, each from its leader. Raises UserError, OSError."""
+    file.add(file_writer.note(b"redis-ver", REDIS_VERSION.encode()) + file_writer.note(b"ctime", b"%d" % time.time()))
+    for index, number in enumerate(shards.numbers):
+        with shards.connect(index) as node:
+            if _cluster_id(node) != cluster_id:  # behind a tunnel, the leader's address may mean another machine
+                raise UserError(
+                    f"redraft: {node.address} should lead shard {number}, but belongs to another cluster; "
+                    "run the export where the nodes' own addresses are reachable",
+                    exit_code=4,
+                )
+            require_sharding(node, "export")
+            _take(node, number, file, line)
+    file.end()
+
+
+def _cluster_id(node: NodeClient) -> str:
+    return str(pairs(node("REDRAFT", "STATUS"))["cluster-id"])
 
 
 def _have_slots_moved(reach: Reacher, first: dict[str, Any], tls: Tls | None) -> bool:
@@ -109,8 +117,8 @@ def _table(node: NodeClient) -> dict[str, Any]:
 
 
 def _layout(table: dict[str, Any]) -> object:
-    """What a move changes in a config table. Earlier versions do not tell the last move."""
-    return table["moves"], table.get("last-move", 0), [shard["slots"] for shard in maps(table["shards"])]
+    """What a move changes in a config table. Earlier versions report no moves."""
+    return table.get("moves", []), table.get("last-move", 0), [shard["slots"] for shard in maps(table["shards"])]
 
 
 def _take(node: NodeClient, number: int, file: file_writer.FileWriter, line: ProgressLine) -> None:

@@ -10,10 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from redraft.cli.client import NodeClient, RefusedError, maps, pairs
+from redraft.cli.client import NodeClient, RefusedError, pairs
 from redraft.cli.tables import shown
+from redraft.cli.versions import Row, read_shards, read_view
 from redraft.errors import UserError
 from redraft.node.readiness import BEHIND_ENTRIES, FREE_PERCENT
 
@@ -25,10 +26,9 @@ WELL, DEGRADED, NO_LEADER = "well", "degraded", "no leader"
 STATUSES = {WELL: 0, DEGRADED: 1, NO_LEADER: 2}
 """Exit statuses of `redraft health`."""
 
+NO_MAJORITY = "no majority"
 REFUSES = "refuses to tell how it is"
 THOUGH_THERE = "though a majority answers: an election is under way, or the nodes do not reach each other"
-
-Row = dict[str, Any]
 
 
 class Survey(NamedTuple):
@@ -62,8 +62,9 @@ Ask = Callable[[str], NodeClient]
 
 def members(node: NodeClient, ask: Ask) -> tuple[list[Row], bool]:
     """The members of a cluster, and whether it is their leader who says so; else it is what this node knows of them."""
-    known = maps(node("REDRAFT", "VIEW"))
-    return _told_by_leader(known, _look_at_all(pairs(node("REDRAFT", "STATUS")), known, ask))
+    here = pairs(node("REDRAFT", "STATUS"))
+    known = read_view(node, here)
+    return _told_by_leader(known, _look_at_all(here, known, ask))
 
 
 class _Look(NamedTuple):
@@ -91,8 +92,8 @@ class _Look(NamedTuple):
 def survey(node: NodeClient, ask: Ask) -> Survey:
     """Ask all members."""
     here = pairs(node("REDRAFT", "STATUS"))
-    shards = maps(node("REDRAFT", "SHARDS"))
-    known = maps(node("REDRAFT", "VIEW"))
+    shards = read_shards(node)
+    known = read_view(node, here)
     looks = _look_at_all(here, known, ask, shards)
     told, has_leader = _told_by_leader(known, looks)
     if [member["id"] for member in told] != [member["id"] for member in known]:  # the node is behind
@@ -111,7 +112,7 @@ def survey(node: NodeClient, ask: Ask) -> Survey:
         wrong.append("the log is not archived: who leads the config group has no archive-log; set it on all nodes")
     leaderless = _leaderless(shards, looks, rows) if len(shards) > 1 else []
     if not (has_leader or leaderless):
-        leaderless = [_why_nobody_leads(rows)]
+        leaderless = [_why_nobody_leads(rows, looks)]
     state = NO_LEADER if leaderless else DEGRADED if wrong else WELL
     return Survey(here, rows, state, leaderless + wrong)
 
@@ -126,8 +127,10 @@ def _look_at_all(here: Row, known: list[Row], ask: Ask, shards: Sequence[Row] = 
         try:
             with ask(member["address"]) as other:
                 own = pairs(other("REDRAFT", "STATUS"))
-                others = maps(other("REDRAFT", "SHARDS")) if len(shards) > 1 else ()
-                return _Look(own, shards=others, view=maps(other("REDRAFT", "VIEW")))
+                if own["cluster-id"] != here["cluster-id"]:
+                    return _Look(own)  # its leader and shards say nothing about this cluster
+                others = read_shards(other) if len(shards) > 1 else ()
+                return _Look(own, shards=others, view=read_view(other, own))
         except RefusedError as error:
             return _Look({}, f"{REFUSES} ({str(error).removeprefix('redraft: ')})")
         except UserError as error:
@@ -142,7 +145,7 @@ def _told_by_leader(known: list[Row], looks: list[_Look]) -> tuple[list[Row], bo
     lead, the one counts that reaches more members: the other one was cut off, and does not know yet that it leads no
     more."""
     views = [[*look.view] for look in looks if look.is_leader()]
-    return max(views, key=lambda view: sum(member["reachable"] for member in view), default=known), bool(views)
+    return max(views, key=lambda view: sum(member["reachable"] or 0 for member in view), default=known), bool(views)
 
 
 def _lags(looks: list[_Look]) -> dict[int, int]:
@@ -163,7 +166,10 @@ def survey_here(node: NodeClient) -> Survey:
     """Survey one node alone. It counts as well even if other nodes or a leader are missing, and it is asked nothing
     that it would have to pass on."""
     here = pairs(node("REDRAFT", "STATUS"))
-    member = next(each for each in maps(node("REDRAFT", "VIEW")) if each["id"] == here["node-id"])
+    member = next((each for each in read_view(node, here) if each["id"] == here["node-id"]), None)
+    if member is None:
+        problem = f"node {here['node-id']} is not a member: it is still joining, or was removed"
+        return Survey(here, [], DEGRADED, [problem], is_of_one=True)
     wrong = _wrong(member, here, "", has_leader=False)
     return Survey(here, [_row(member, here, "")], DEGRADED if wrong else WELL, wrong, is_of_one=True)
 
@@ -221,17 +227,19 @@ def _leaderless(shards: list[Row], looks: list[_Look], rows: list[Row]) -> list[
     lost, has_majority = list[int](), list[int]()
     for shard, nodes in replicas.items():
         if shard not in led:
-            (has_majority if 2 * len(there.keys() & {*nodes}) > len(nodes) else lost).append(shard)
+            (has_majority if 2 * len((there.keys() | untold) & {*nodes}) > len(nodes) else lost).append(shard)
     return [
         f"nobody leads shard{'s' if len(each) > 1 else ''} {shown(each)}{why}"
-        for each, why in ((lost, ": no majority of its nodes answers"), (has_majority, f", {THOUGH_THERE}"))
+        for each, why in ((lost, f": {NO_MAJORITY} of its nodes answers"), (has_majority, f", {THOUGH_THERE}"))
         if each
     ]
 
 
-def _why_nobody_leads(rows: list[Row]) -> str:
+def _why_nobody_leads(rows: list[Row], looks: list[_Look]) -> str:
     voters = [row for row in rows if row["role"] != "learner"]
     there = sum(row["answers"] for row in voters)
     if 2 * there > len(voters):
         return f"nobody leads, {THOUGH_THERE}"
-    return f"there is no majority: {there} of {len(voters)} voters answer"
+    if any(look.silence.startswith(REFUSES) for look in looks):
+        return "no leader was found, but some running nodes refused the query"
+    return f"there is {NO_MAJORITY}: {there} of {len(voters)} voters answer"

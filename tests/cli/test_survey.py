@@ -33,6 +33,8 @@ class Cluster:
         """How many entries a node lacks of a shard."""
         self.has_just_started: set[int] = set()
         """The nodes that have not heard of a leader yet."""
+        self.first_release: set[int] = set()
+        """The nodes that lack REDRAFT VIEW and SHARDS."""
         self.silent: dict[int, UserError] = {}
         self.members: dict[int, dict[str, Any]] = {
             node: {
@@ -63,6 +65,8 @@ class _Node(NodeClient):
         if words == ("REDRAFT", "STATUS"):
             said = self._cluster.says[self._number]
             return _flat(said if self._cluster.leads else {**said, "leader-id": 0})
+        if self._number in self._cluster.first_release:
+            return self._as_first_release(words[1])
         if words == ("REDRAFT", "SHARDS"):
             leaders = self._cluster.shards.items()
             elsewhere = self._cluster.held_elsewhere
@@ -82,6 +86,14 @@ class _Node(NodeClient):
         knows_leader = self._cluster.leads and self._number not in self._cluster.has_just_started
         hides = {} if knows_leader else {"role": "voter", "lag": None}
         return [_flat({**member, **hides}) for member in self._cluster.members.values()]
+
+    def _as_first_release(self, subcommand: str) -> Any:
+        if subcommand == "TABLE":
+            return [b"nodes", [_flat({"id": node, "address": at}) for node, at in ADDRESSES.items()], b"shards", []]
+        if subcommand == "MEMBERS":
+            assert (self._number, self._cluster.leads) == (1, True), "a follower would forward it, and might block"
+            return [_flat(member)[:-2] for member in self._cluster.members.values()]
+        raise RefusedError(f"redraft: ERR unknown subcommand '{subcommand}'. Try REDRAFT HELP.")
 
     def close(self) -> None:
         pass
@@ -191,3 +203,37 @@ def test_nobody_leads_one_of_several_shards(cluster: Cluster) -> None:
     del cluster.silent[2]
     cluster.shards[3], cluster.held_elsewhere = 1, {2}
     assert cluster.look()[1][0] == "nobody leads shard 2: no majority of its nodes answers"
+
+
+@pytest.mark.parametrize("older", [{1}, {2, 3}, {1, 2}, {1, 2, 3}])
+@pytest.mark.parametrize("asked", [1, 2])
+def test_nodes_of_the_first_release_count_like_any_other(older: set[int], asked: int) -> None:
+    cluster = Cluster()
+    cluster.first_release = older
+    by_address = {address: node for node, address in ADDRESSES.items()}
+    found = survey(cluster.node(asked), lambda address: cluster.node(by_address[address]))
+    assert found.in_a_line() == "well: node 1 leads, all 3 nodes answer"
+    assert survey_here(cluster.node(asked)).state == "well"
+    cluster.leads = False
+    cluster.silent = dict.fromkeys((2, 3), UserError("redraft: timed out", NO_ANSWER))
+    assert cluster.look()[1][0] == "there is no majority: 1 of 3 voters answer"
+
+
+def test_nodes_that_refuse_the_query_are_not_a_lost_majority() -> None:
+    cluster = Cluster()
+    cluster.leads = False
+    cluster.silent = dict.fromkeys((2, 3), RefusedError("redraft: WRONGPASS"))
+    assert cluster.look()[1][0] == "no leader was found, but some running nodes refused the query"
+
+
+def test_the_leader_of_another_cluster_is_not_the_leader() -> None:
+    cluster = Cluster()
+    cluster.members[1]["role"], cluster.members[2]["role"] = "voter", "leader"
+    cluster.says[2]["cluster-id"] = "another"
+    assert cluster.look()[0] == "no leader"
+
+
+def test_a_node_that_is_no_member_is_degraded() -> None:
+    cluster = Cluster()
+    del cluster.members[3]
+    assert survey_here(cluster.node(3)).in_a_line().startswith("degraded: node 3 is not a member")
