@@ -220,6 +220,22 @@ class Enum(Kind):
 
 
 @dataclass(frozen=True)
+class OptionalEnum(Enum):
+    """One of a few words, or empty for unset. CONFIG GET reports `implied` for an unset value."""
+
+    implied: str
+
+    def parse_word(self, word: str) -> str:
+        return super().parse_word(word) if word else ""
+
+    def show(self, value: str) -> str:
+        return value or self.implied
+
+    def lines(self, value: str) -> list[list[str]]:
+        return [[value]]
+
+
+@dataclass(frozen=True)
 class Flags(Enum):
     """Some of a few words, told in the order of their declaration; the first of them stands for none."""
 

@@ -31,6 +31,7 @@ from redraft.option_kinds import (
     Kind,
     Memory,
     Octal,
+    OptionalEnum,
     Secret,
     Switch,
     Text,
@@ -155,9 +156,9 @@ _LIVE = (
          ("normal", "0", "0", "0", "replica", "256mb", "64mb", "60", "pubsub", "32mb", "8mb", "60"),
          "Close a client that does not read its replies: class, hard limit, soft limit and the seconds for which the "
          "soft one may be passed; 0 is no limit. Classes: normal, pubsub, replica (no client is of this class)."),
-    _row(CLIENTS, "enable-debug-command", Enum(("no", "yes", "local")), "no",
-         "Whether clients may call DEBUG, which is for tests: all of them (yes), those on this machine (local), or no "
-         "one.",
+    _row(CLIENTS, "enable-debug-command", OptionalEnum(("no", "yes", "local"), "yes"), "",
+         "Which clients may call DEBUG: all (yes), those on this machine (local), or none (no, recommended in "
+         "production). Unset is like yes, except that DEBUG SET-DISABLE-DENY-SCRIPTS is refused.",
          mutable=False),
     _row(CLIENTS, "rename-command", Renames(), "",
          "A command, and the name by which clients of this node call it in its place; \"\" for not at all. A line for "
@@ -274,8 +275,8 @@ _LIVE = (
          "Start a new cluster on an empty directory. Give it once, at the first start of the first node.",
          settled=True),
     _row(RAFT, "require-bootstrap", Switch(), "no",
-         "Refuse to start on an empty directory without bootstrap, initial-cluster, await-cluster or join, so that a "
-         "member that lost its data cannot start a second cluster. Recommended for every cluster.",
+         "With a cluster-secret, refuse to start on an empty directory without bootstrap, initial-cluster, "
+         "await-cluster or join, so that a member that lost its data cannot start a second cluster. Recommended.",
          settled=True),
     _row(RAFT, "processes", IntOrAuto(1, 64), "1",
          "Run so many nodes on this machine, of one cluster, since each uses one core; auto: one for each core. "

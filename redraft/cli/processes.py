@@ -23,7 +23,7 @@ from redraft.errors import StorageError, UserError
 from redraft.ids import NodeId
 from redraft.server.callers import listen_for_members
 from redraft.server.certificates import Certificates
-from redraft.server.first_start import are_on_one_host, founder, members_to_found
+from redraft.server.first_start import are_on_one_host, check_may_bootstrap, founder, members_to_found
 from redraft.server.listeners import borrowed_ports, check_ports
 from redraft.server.local import Child, LocalCluster
 from redraft.settings import Settings
@@ -69,8 +69,10 @@ def _check_nobody_is_missed(settings: Settings, ports: list[int], founders: Coll
     that of a node alone is (`server.callers`). Raises UserError, StorageError."""
     if any(read_identity(Path(settings.dir) / f"p{number}") for number in range(1, len(ports) + 1)):
         return
+    if not settings.initial_cluster:
+        check_may_bootstrap(settings)
     with borrowed_ports(settings, ports) as listeners:
-        for listener in listen_for_members(listeners, maxclients=0, founders=founders):
+        for listener in listen_for_members(listeners, 0, founders, Certificates(settings)):
             for sock, _ in listener.early:
                 sock.close()
 

@@ -1,5 +1,5 @@
-"""Internal commands, which only nodes put into the log. To clients they do not exist, however they send them
-(`CommandTable.lookup`), since they would end others' waits or make room for a million databases.
+"""Internal commands, which nodes put into the log. Clients can call only those with the trait `for_clients`, which
+the first release offered; the others would, for example, end other clients' waits (`CommandTable.lookup`).
 
 A blocking command stands in the log behind a REDRAFT WAITER that names it, so that REDRAFT UNBLOCK can end its wait.
 """
@@ -44,6 +44,7 @@ USAGES = {
     "MOVES": "",
     "ONCE": "<name> <command> [<arg> ...]",
     "PROMOTE": "<node-id>",
+    "REAP": "<count>",
     "REBALANCE": "[PLAN]",
     "REMOVE": "<node-id>",
     "REPLACE": "<old-node-id> <new-node-id>",
@@ -54,6 +55,7 @@ USAGES = {
     "SPLIT": "<shard-id> [AT <slot>|INTO <parts>] [AGAIN] [AFTER <move>]",
     "STATUS": "",
     "TABLE": "[<version>]",
+    "THRESHOLDS": "<hash-entries> <hash-value> <intset-entries> <zset-entries> <zset-value>",
     "TRANSFER": "<node-id>",
     "VIEW": "",
 }
@@ -66,7 +68,7 @@ _word = partial(command, flags="write admin", group="server", since="7.0.0", int
 
 
 @_word(
-    "REDRAFT REAP", 3,
+    "REDRAFT REAP", 3, traits="for_clients", tips=("request_policy:all_shards", "response_policy:agg_sum"),
     summary="Remove keys of the selected database whose time to live is over", complexity="O(N) with N keys removed",
 )  # fmt: skip
 def reap(context: Context, argv: list[bytes]) -> int:
@@ -98,7 +100,7 @@ def databases(context: Context, argv: list[bytes]) -> Status:
 
 
 @_word(
-    "REDRAFT THRESHOLDS", -2 - FIRST_FIELDS,
+    "REDRAFT THRESHOLDS", -2 - FIRST_FIELDS, traits="for_clients in_one_shard",
     summary="Up to which sizes collections have their smaller encodings (the leader does it when its configuration"
     " says otherwise)",
 )  # fmt: skip

@@ -10,6 +10,7 @@ from redraft.commands.command import Command, Handler, KeyFinder, NoChange, Repl
 from redraft.commands.events import EventRule
 from redraft.commands.joined import Joined
 from redraft.commands.syntax import usage
+from redraft.commands.traits import FOR_CLIENTS
 from redraft.errors import CommandError, UserError
 from redraft.levels import FIRST, NEWEST
 from redraft.resp.reply import Status
@@ -143,6 +144,8 @@ class CommandTable:
             if (text := self.maybe_no_subcommand(command, argv, internal=internal)) is not None:
                 raise CommandError(text)
             command = command.subcommands[argv[1].lower()]
+            if command.internal and not internal and len(argv) != abs(command.arity):
+                raise errors.wrong_arity(command.name)  # further arguments depend on the feature level
         if not command.accepts(len(argv)):
             raise CommandError(self.reject(command)) if internal else errors.wrong_arity(command.name)
         return command
@@ -151,7 +154,7 @@ class CommandTable:
     def maybe_no_subcommand(container: Command, argv: list[bytes], *, internal: bool = False) -> str | None:
         """The error for a call whose second word names no sub-command of its container; None where it names one."""
         sub = container.subcommands.get(argv[1].lower())
-        if sub is not None and sub.internal and not internal:
+        if sub is not None and sub.internal and not internal and FOR_CLIENTS not in sub.traits:
             sub = None
         if container.name == "debug":
             return None if sub is not None and sub.accepts(len(argv)) else errors.wrong_subcommand(argv).text
@@ -288,7 +291,8 @@ def container(
     @command(f"{name} HELP", 2, "loading stale", group=group, since=help_since, acl=of_help, summary="Print this help")
     def show_help(context: Any, argv: list[bytes]) -> Reply:
         lines = [f"{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
-        for sub in sorted(declared.public_subcommands(), key=lambda sub: sub.name):
+        listed = declared.public_subcommands() if usages is None else list(declared.subcommands.values())
+        for sub in sorted(listed, key=lambda sub: sub.name):
             word = sub.name.partition("|")[2].upper()
             if usages is None or word in usages:
                 shown = usage(sub.syntax) if usages is None else usages[word]

@@ -13,6 +13,7 @@ WATCHES = "watches"
 UNWATCHES = "unwatches"
 SELECTS = "selects"
 GREETS = "greets"
+FOR_CLIENTS = "for_clients"
 FOR_LEADER = "for_leader"
 AWAITS_LEADER = "awaits_leader"
 MAY_WAIT = "may_wait"
@@ -62,6 +63,7 @@ TRAITS = {
     UNWATCHES: "The session watches none any more.",
     SELECTS: "The commands behind it are of the database that its argument names.",
     GREETS: "The replies behind it may be of another protocol.",
+    FOR_CLIENTS: "An internal command that clients may call too, with its required arguments only.",
     FOR_LEADER: "It concerns its session or a node, and only the leader can execute it.",
     AWAITS_LEADER: "Clients ask it when they have lost their leader: it is answered when there is another.",
     MAY_WAIT: "It may wait for something else than keys.",

@@ -65,4 +65,4 @@ class Admission:
     def _is_enabled(self, session: Session, option: str) -> bool:
         """Whether a session may call the commands that an option restricts."""
         allowed = getattr(self._host.settings, option.replace("-", "_"))
-        return allowed == "yes" or (allowed == "local" and session.is_local())
+        return allowed in ("yes", "") or (allowed == "local" and session.is_local())  # empty: the option is unset

@@ -27,6 +27,7 @@ from redraft.server.connection import (
 )
 from redraft.server.handshakes import Handshake, Handshakes
 from redraft.server.surplus import Surplus
+from redraft.server.tls import TlsSocket
 
 log = logging.getLogger("redraft.server")
 
@@ -106,18 +107,19 @@ class Acceptor:
             sock.setblocking(False)
             self._admit(sock, listener, peer)
 
-    def _admit(self, sock: socket.socket, listener: Listener, peer: object) -> None:
+    def _admit(self, sock: socket.socket | TlsSocket, listener: Listener, peer: object) -> None:
         """Let in a client that was accepted, begin its handshake, or refuse it."""
+        raw = sock.socket if isinstance(sock, TlsSocket) else sock
         is_full = self._clients() >= self._node.settings.maxclients
         if listener.tls and is_full and not self._surplus.has_room():
             # Nothing can be said to it before a handshake.
             self._note_refused(TOO_MANY_CLIENTS, peer)
             sock.close()
         elif listener.tls:
-            addresses = prepare(sock, listener, peer, self._node.settings.tcp_keepalive)
+            addresses = prepare(raw, listener, peer, self._node.settings.tcp_keepalive)
             self.handshakes.begin(sock, listener, peer, addresses)
         elif not self._is_refused(sock, listener, peer):
-            addresses = prepare(sock, listener, peer, self._node.settings.tcp_keepalive)
+            addresses = prepare(raw, listener, peer, self._node.settings.tcp_keepalive)
             self._epoll.register(sock.fileno(), select.EPOLLIN)
             self.open(sock, addresses, unix=listener.unix)
 

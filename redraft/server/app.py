@@ -124,7 +124,7 @@ class App:
         certificates = Certificates(settings)
         listeners = bind_listeners(settings)
         if may_found_again(settings, members):
-            listeners = listen_for_members(listeners, settings.maxclients, members)
+            listeners = listen_for_members(listeners, settings.maxclients, members, certificates)
         http = _open_http(settings, certificates)
         bound = own_address(listeners, tls=settings.tls_cluster)
         with open_directory(

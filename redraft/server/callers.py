@@ -1,15 +1,14 @@
-"""A node that is about to found a cluster listens first whether others miss a member at its address.
+"""Probe for existing members before bootstrapping a cluster.
 
-Theory. A node with an empty directory knows nobody whom it could ask, except the other founders on its list, who may
-have been emptied too. But if it was a member before, the others keep dialling its address (`dialing`), so it hears one
-of them within their longest pause. Then it founds nothing.
+A node with an empty directory has nobody to ask. But if it was a member, its peers keep dialing its address
+(`dialing`), so one of them connects within the longest retry interval, and the node refuses to start.
 
-Clients and founders that connect meanwhile are neither read nor answered: they are handed to the node with their
-listener. Those beyond `maxclients` are closed: if they were kept, the start would lack descriptors, and if they were
-left waiting, a member would wait unheard behind them.
+Clients and initial members that connect meanwhile get no reply. Their connections go to the node with the listener,
+input unconsumed; on a TLS port the probe performs the handshake in order to see that input. Connections beyond
+`maxclients` are closed: keeping them would exhaust descriptors, and leaving them queued would hide a member.
 
-What this leaves out: members that are down or cut off in that second, and links with TLS, whose greeting cannot be seen
-without taking it. The caller has proved nothing, so a stranger can keep a node from its first start, and from no other.
+The probe misses members that are down or partitioned. A caller has not proved that it knows the cluster secret, so
+anyone who can connect can prevent a first start, but no later one.
 """
 
 from __future__ import annotations
@@ -20,11 +19,14 @@ import selectors
 import socket
 import time
 from collections.abc import Collection, Sequence
+from contextlib import closing
 from typing import Any, NamedTuple
 
 from redraft.errors import UserError
+from redraft.server.certificates import Certificates
 from redraft.server.connection import AGAIN, Listener
 from redraft.server.dialing import LAST_PAUSE_SECONDS
+from redraft.server.tls import PeekableTlsSocket
 
 log = logging.getLogger("redraft.cluster")
 
@@ -39,22 +41,25 @@ GREETING_BYTES = 256
 
 
 class _Caller(NamedTuple):
-    socket: socket.socket
+    socket: socket.socket | PeekableTlsSocket
     peer: Any
     listener: Listener
 
 
 def listen_for_members(
-    listeners: Sequence[Listener], maxclients: int, founders: Collection[int] = ()
+    listeners: Sequence[Listener],
+    maxclients: int,
+    founders: Collection[int] = (),
+    certificates: Certificates | None = None,
 ) -> list[Listener]:
     """Accept for `LISTEN_SECONDS`, and return the listeners with the clients that have come. Raises UserError as soon
-    as a node dials that is none of the `founders`."""
+    as a node dials that is none of the `founders`. TLS listeners need `certificates`."""
     callers: list[_Caller] = []
     deadline = time.monotonic() + LISTEN_SECONDS
     try:
         with selectors.DefaultSelector() as selector:
             for listener in listeners:
-                if not (listener.unix or listener.tls):
+                if not listener.unix:
                     selector.register(listener.socket, selectors.EVENT_READ, listener)
             while selector.get_map() and (left_seconds := deadline - time.monotonic()) > -OVERTIME_SECONDS:
                 ready = selector.select(max(0.0, left_seconds))
@@ -62,12 +67,9 @@ def listen_for_members(
                     break
                 for key, _ in ready:
                     if isinstance(key.data, Listener):
-                        _accept(selector, key.data, callers)
+                        _accept(selector, key.data, callers, certificates)
                     else:
-                        selector.unregister(key.fileobj)
-                        if not _look_at(key.data, founders):
-                            callers.remove(key.data)
-                            key.data.socket.close()
+                        _on_ready(selector, key.data, callers, founders)
                 while len(callers) > maxclients + SURPLUS_CALLERS:
                     _send_away(selector, callers.pop(maxclients), founders)
     except BaseException:
@@ -80,7 +82,9 @@ def listen_for_members(
     ]
 
 
-def _accept(selector: selectors.BaseSelector, listener: Listener, callers: list[_Caller]) -> None:
+def _accept(
+    selector: selectors.BaseSelector, listener: Listener, callers: list[_Caller], certificates: Certificates | None
+) -> None:
     try:
         sock, peer = listener.socket.accept()
     except OSError as error:
@@ -89,23 +93,45 @@ def _accept(selector: selectors.BaseSelector, listener: Listener, callers: list[
             selector.unregister(listener.socket)
         return
     sock.setblocking(False)
-    callers.append(_Caller(sock, peer, listener))
-    selector.register(sock, selectors.EVENT_READ, callers[-1])
+    caller = _Caller(sock, peer, listener)
+    if listener.tls:
+        assert certificates is not None
+        caller = caller._replace(socket=PeekableTlsSocket(sock, certificates.server, server_side=True))
+    callers.append(caller)
+    selector.register(caller.socket, selectors.EVENT_READ, caller)
+
+
+def _on_ready(
+    selector: selectors.BaseSelector, caller: _Caller, callers: list[_Caller], founders: Collection[int]
+) -> None:
+    """Inspect a caller, and keep polling it until its first bytes have arrived. Raises UserError."""
+    sock, first = caller.socket, _look_at(caller, founders)
+    if first is None:
+        must_write = isinstance(sock, PeekableTlsSocket) and sock.wants_to_write()
+        selector.modify(sock, selectors.EVENT_WRITE if must_write else selectors.EVENT_READ, caller)
+        return
+    selector.unregister(sock)
+    if not first:
+        callers.remove(caller)
+        sock.close()
 
 
 def _send_away(selector: selectors.BaseSelector, caller: _Caller, founders: Collection[int]) -> None:
     """Close the connection of a caller for whom there is no room, after a last look at it. Raises UserError."""
-    with caller.socket:
+    with closing(caller.socket):
         if caller.socket in selector.get_map():
             selector.unregister(caller.socket)
             _look_at(caller, founders)
 
 
-def _look_at(caller: _Caller, founders: Collection[int]) -> bytes:
-    """The first bytes that a client has sent, which stay unread; none if it has left or is silent. Raises UserError if
-    the caller is a node, and none of the founders."""
+def _look_at(caller: _Caller, founders: Collection[int]) -> bytes | None:
+    """Peek at a caller's first bytes: None if there are none yet, empty if it has disconnected. Raises UserError if
+    the caller is a node other than the `founders`."""
+    sock = caller.socket
     try:
-        first = caller.socket.recv(GREETING_BYTES, socket.MSG_PEEK)
+        first = sock.peek() if isinstance(sock, PeekableTlsSocket) else sock.recv(GREETING_BYTES, socket.MSG_PEEK)
+    except BlockingIOError:
+        return None
     except OSError:
         return b""
     if (greeting := GREETING.match(first)) and int(greeting[1]) not in founders:

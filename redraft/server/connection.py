@@ -18,6 +18,7 @@ from redraft.commands import errors
 from redraft.errors import CommandError
 from redraft.node.session import Session
 from redraft.resp.encoder import encode
+from redraft.server.tls import TlsSocket
 from redraft.settings import Settings
 
 log = logging.getLogger("redraft.server")
@@ -52,7 +53,7 @@ class Listener(NamedTuple):
     """The address of the option `bind` that it belongs to."""
     shared: bool = False
     """Whether other processes listen there, too."""
-    early: tuple[tuple[socket.socket, object], ...] = ()
+    early: tuple[tuple[socket.socket | TlsSocket, object], ...] = ()
     """The clients that were accepted before there was a node (`callers`), each with its address."""
 
 

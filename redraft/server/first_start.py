@@ -64,8 +64,23 @@ def may_found_again(settings: Settings, members: dict[NodeId, str]) -> bool:
         return False
     if settings.shared_port and members and are_on_one_host(members):
         return False  # the supervisor of this machine's processes has listened for all of them
-    is_allowed = members or settings.bootstrap or not settings.require_bootstrap
+    is_allowed = members or not _needs_bootstrap_flag(settings)
     return bool(is_allowed) and read_identity(Path(settings.dir)) is None
+
+
+def _needs_bootstrap_flag(settings: Settings) -> bool:
+    """Without a `cluster-secret` the node is taken for a standalone server, which needs no flag."""
+    return settings.require_bootstrap and bool(settings.cluster_secret) and not settings.bootstrap
+
+
+def check_may_bootstrap(settings: Settings) -> None:
+    """Enforce `require-bootstrap` before an empty directory starts a cluster on its own. Raises UserError."""
+    if _needs_bootstrap_flag(settings):
+        raise UserError(
+            f"redraft: {settings.dir} has no data: with --bootstrap this node is the first of a new cluster, with "
+            "--join HOST:PORT it joins one. If it was of a cluster before, its data is gone: have it join, and take "
+            "its old number out with redraft remove"
+        )
 
 
 def open_directory(
@@ -147,12 +162,8 @@ def _first(
             return _invited(told)
         settings.join = told.address
         return trio.run(ask_to_join, settings, address, certificates.peer, listeners)
-    if known is None and settings.require_bootstrap and not settings.bootstrap:
-        raise UserError(
-            f"redraft: {settings.dir} has no data: with --bootstrap this node is the first of a new cluster, with "
-            "--join HOST:PORT it joins one. If it was of a cluster before, its data is gone: have it join, and take "
-            "its old number out with redraft remove"
-        )
+    if known is None:
+        check_may_bootstrap(settings)
     if known is None and settings.cluster_secret and not settings.bootstrap:
         log.warning(
             "%s has no data and no existing member was detected: starting a new cluster. If this node lost its data, "

@@ -54,13 +54,18 @@ class Handshakes:
     def __contains__(self, fd: int) -> bool:
         return fd in self._under_way
 
-    def begin(self, sock: socket.socket, listener: Listener, peer: object, addresses: tuple[str, str]) -> None:
-        """A client has connected."""
+    def begin(
+        self, sock: socket.socket | TlsSocket, listener: Listener, peer: object, addresses: tuple[str, str]
+    ) -> None:
+        """Start a client's handshake, or resume one that the member probe started."""
         assert self._certificates is not None
         fd, until_ns = sock.fileno(), time.monotonic_ns() + int(HANDSHAKE_SECONDS * 1e9)
-        over_tls = TlsSocket(sock, self._certificates.server, server_side=True)
+        if isinstance(sock, TlsSocket):
+            over_tls, event = sock, select.EPOLLOUT  # fires at once: the client may have nothing more to send
+        else:
+            over_tls, event = TlsSocket(sock, self._certificates.server, server_side=True), select.EPOLLIN
         self._under_way[fd] = Handshake(over_tls, listener, peer, addresses, until_ns)
-        self._epoll.register(fd, select.EPOLLIN)
+        self._epoll.register(fd, event)
 
     def maybe_finish(self, fd: int) -> Handshake | None:
         """Go on with a handshake. When it is done it is returned and forgotten here; its socket stays registered for

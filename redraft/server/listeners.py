@@ -196,9 +196,10 @@ def address_of(listener: Listener) -> str:
 
 def announce(listeners: list[Listener]) -> None:
     """Say in the log where clients can connect."""
+    level = max(logging.INFO, log.getEffectiveLevel())  # start scripts wait for this line at every loglevel
     for tls, kind in ((False, "connections"), (True, "TLS connections")):
         if where := [address_of(listener) for listener in listeners if listener.tls == tls]:
-            log.info("Ready to accept %s on %s", kind, ", ".join(where))
+            log.log(level, "Ready to accept %s on %s", kind, ", ".join(where))
     tcp = next((listener for listener in listeners if not listener.unix), None)
     if tcp is not None:
         port, option = tcp.socket.getsockname()[1], "--tls " if tcp.tls else ""

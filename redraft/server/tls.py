@@ -220,6 +220,24 @@ class TlsSocket:
                 log.debug("an alert could not be sent: %s", error)
 
 
+class PeekableTlsSocket(TlsSocket):
+    """A TLS socket whose first plaintext can be inspected without consuming it. epoll does not report peeked bytes, so
+    the next owner calls `recv` once unprompted, as after any handshake."""
+
+    _peeked = b""
+
+    def peek(self) -> bytes:
+        """Advance the handshake, and return the first bytes received. Raises BlockingIOError, OSError."""
+        self.shake()
+        self._peeked = self.recv(RECEIVE_BYTES)
+        return self._peeked
+
+    def recv(self, size: int, /) -> bytes:
+        """As `TlsSocket.recv`, starting with the peeked bytes."""
+        peeked, self._peeked = self._peeked, b""
+        return peeked or super().recv(size)
+
+
 def _broken(error: ssl.SSLError) -> TlsError:
     """An error of ssl as one whose number cannot be mistaken for one of a socket's."""
     words: Any = getattr(error, "verify_message", None) or error.reason or error

@@ -266,7 +266,7 @@ def test_a_copy_is_told_to_stop_and_who_is_of_another_cluster_does_not_count(nod
     assert "the link to node 2 is lost" not in servers[0].output + servers[2].output
     servers[2].kill()
     shutil.rmtree(servers[2].directory)
-    again = Server(servers[2].directory, "--require-bootstrap", "yes", "--port", str(servers[2].port))
+    again = Server(servers[2].directory, "--cluster-secret", "s", "--require-bootstrap", "yes")
     assert again.wait() == 1
     assert "has no data: with --bootstrap this node is the first of a new cluster" in again.output
     nodes.found("elsewhere").stop()

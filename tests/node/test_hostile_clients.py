@@ -18,16 +18,7 @@ from support.shards import WorldOfFour
 from support.world import World
 
 OUT_OF_RANGE = "ERR DB index is out of range"
-WORDS = [
-    "REAP 1",
-    "DATABASES 1000000",
-    "THRESHOLDS 1 1 1 1 1",
-    "WAITER 7",
-    "UNBLOCK ALL",
-    "UNBLOCK 7",
-    "reap",
-    "Waiter",
-]
+WORDS = ["DATABASES 1000000", "WAITER 7", "UNBLOCK ALL", "UNBLOCK 7", "Waiter"]
 
 
 def more_databases(fleet: Fleet, node: int) -> None:

@@ -89,7 +89,7 @@ def test_the_answer_is_in_the_words_of_whoever_asks_again(client: Client, other:
     ("BLPOP k 1", "ERR 'blpop' may wait, which REDRAFT ONCE cannot: use its form that does not"),
     ("INCR", "ERR wrong number of arguments for 'incr' command"),
     ("NONE k", "ERR unknown command 'NONE', with args beginning with: 'k' "),
-    ("REDRAFT REAP 1", "ERR unknown subcommand 'REAP'. Try REDRAFT HELP."),
+    ("REDRAFT WAITER 1", "ERR unknown subcommand 'WAITER'. Try REDRAFT HELP."),
 ])  # fmt: skip
 def test_what_is_no_write_or_may_wait_is_refused(client: Client, call: str, error: str) -> None:
     assert str(client(f"REDRAFT ONCE a {call}")) == error

@@ -42,9 +42,8 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "data"
 
 
-@pytest.mark.parametrize("secret", [(), ("--cluster-secret", "s")])
-def test_require_bootstrap_refuses_an_implicit_bootstrap(path: Path, secret: tuple[str, ...]) -> None:
-    strict = (*secret, "--require-bootstrap", "yes")
+def test_require_bootstrap_refuses_an_implicit_bootstrap(path: Path) -> None:
+    strict = ("--cluster-secret", "s", "--require-bootstrap", "yes")
     with pytest.raises(UserError, match="has no data: with --bootstrap this node is the first of a new cluster"):
         identity(path, *strict)
     assert not path.exists(), "a refusal leaves nothing behind"
@@ -63,7 +62,7 @@ def test_an_implicit_bootstrap_with_a_secret_probes_and_warns_once(
 
 
 def test_without_a_secret_a_node_alone_need_say_nothing(path: Path) -> None:
-    assert identity(path).node_id == 1
+    assert identity(path, "--require-bootstrap", "yes").node_id == 1
     assert identity(path.parent / "other", "--requirepass", "p").node_id == 1
 
 

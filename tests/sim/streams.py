@@ -40,7 +40,7 @@ AT_ONCE = (b"EXEC", b"DISCARD", b"MULTI", b"WATCH", b"QUIT", b"RESET")
 KINDS = ("register", "register", "counter", "hash", "set", "expiring", "queue")
 """The kinds of keys whose histories are checked."""
 QUEUED = b"QUEUED"
-WORDS_OF_THE_LOG = (b"REAP", b"UNBLOCK", b"DATABASES", b"WAITER", b"THRESHOLDS")
+WORDS_OF_THE_LOG = (b"UNBLOCK", b"DATABASES", b"WAITER")
 
 
 class Sent(NamedTuple):

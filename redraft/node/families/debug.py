@@ -21,6 +21,7 @@ from redraft.node.session import NO_REPLY, Blocked, Session
 from redraft.node.session_context import SessionContext
 from redraft.node.side import Side
 from redraft.resp.reply import (
+    NIL_ARRAY,
     OK,
     Attribute,
     BigNumber,
@@ -214,6 +215,8 @@ def htstats(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_sub("DEBUG SET-DISABLE-DENY-SCRIPTS", 3, summary="Let scripts call commands for administrators (1) or not (0)")
 def set_disable_deny_scripts(context: SessionContext, argv: list[bytes]) -> Any:
+    if not context.node.settings.enable_debug_command:  # it weakens the script sandbox, so it is opt-in
+        raise CommandError(errors.NOT_ENABLED.format(name="DEBUG", option="enable-debug-command"))
     for side in context.node.sides:
         side.scripts.call_admin(yes=argv[2] != b"0")
     return OK
@@ -278,6 +281,7 @@ _PROTOCOL: dict[str, Any] = {
     "integer": 12345,
     "double": 3.141,
     "null": None,
+    "nullarray": NIL_ARRAY,
     "array": [0, 1, 2],
     "set": SetReply([0, 1, 2]),
     "map": Map([(0, False), (1, True), (2, False)]),
