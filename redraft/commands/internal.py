@@ -122,26 +122,26 @@ def waiter(context: Context, argv: list[bytes]) -> Status:
 
 @_word("REDRAFT SCRIPT", 3, summary="Remember a script, so that clients can call it by its SHA-1", level=SCRIPTS)
 def script(context: Context, argv: list[bytes]) -> Status:
-    context.keyspace.library = context.keyspace.library.with_script(argv[2])
+    context.keyspace.library.add_script(argv[2])
     return OK
 
 
 @_word("REDRAFT FORGET", 2, summary="Forget all scripts", level=SCRIPTS)
 def forget(context: Context, argv: list[bytes]) -> Status:
-    context.keyspace.library = context.keyspace.library.without_scripts()
+    context.keyspace.library.flush_scripts()
     return OK
 
 
 @_word("REDRAFT FUNCTIONS", 4, summary="Load a library of functions: its name, and its code", level=SCRIPTS)
 def functions(context: Context, argv: list[bytes]) -> Status:
-    context.keyspace.library = context.keyspace.library.with_functions(argv[2].decode("latin-1"), argv[3])
+    context.keyspace.library.add_functions(argv[2].decode("latin-1"), argv[3])
     return OK
 
 
 @_word("REDRAFT UNLOAD", -3, summary="Delete libraries of functions, by their names", level=SCRIPTS)
 def unload(context: Context, argv: list[bytes]) -> Status:
     names = [name.decode("latin-1") for name in argv[2:]]
-    context.keyspace.library = context.keyspace.library.without_functions(*names)
+    context.keyspace.library.remove_functions(*names)
     return OK
 
 

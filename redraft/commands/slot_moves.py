@@ -171,7 +171,7 @@ def bring_bulk(context: Context, argv: list[bytes]) -> Reply:
 )  # fmt: skip
 def own(context: Context, argv: list[bytes]) -> Reply:
     bring(context, [*argv[:6], *argv[7:]])
-    context.keyspace.library = context.keyspace.library.with_all(library.decode(argv[6]))
+    context.keyspace.library.merge(library.decode(argv[6]))
     context.keyspace.ownership = _known(context).own(parse.positive(argv[2]))
     return OK
 

@@ -33,7 +33,7 @@ from redraft.keyspace.flush import DatabaseFlush, Flush, RecordWriter
 from redraft.keyspace.graveyard import Graveyard
 from redraft.keyspace.image_keys import in_image, prefix_of
 from redraft.keyspace.key_places import CRC_BITS
-from redraft.keyspace.library import Library
+from redraft.keyspace.library import Library, LibrarySnapshot
 from redraft.keyspace.ownership import Ownership
 from redraft.keyspace.sizes import COUNTED_AT_ONCE
 from redraft.keyspace.slot_counts import COUNTED_KEYS
@@ -58,7 +58,7 @@ class KeyspaceMeta(msgspec.Struct, frozen=True, array_like=True):
     waiters: list[Waiter] = []
     """The blocked commands, in order of arrival."""
     thresholds: Thresholds = thresholds.DEFAULT
-    library: Library = library.EMPTY
+    library: LibrarySnapshot = library.EMPTY
     has_slots: bool = False
     """Whether the image's keys have their slots before them (see `image_keys`). This is not replicated."""
     ownership: Ownership | None = None
@@ -122,7 +122,7 @@ class Keyspace:
         self.thresholds = thresholds.DEFAULT
         """Where the larger encodings of collections begin, as the log says."""
         self._next_generation = database_count
-        self.library = library.EMPTY
+        self.library = Library()
         """The scripts and functions that every replica knows."""
         self.has_slots = False
         """Whether the image's keys have their slots before them."""
@@ -321,8 +321,8 @@ class Keyspace:
         generations = self.generations.copy()
         waiters = self.waiters.replicated()
         return KeyspaceMeta(
-            generations, self._next_generation, self.limit, waiters, self.thresholds, self.library, self.has_slots,
-            self.ownership,
+            generations, self._next_generation, self.limit, waiters, self.thresholds, self.library.snapshot(),
+            self.has_slots, self.ownership,
         )  # fmt: skip
 
     @classmethod
@@ -343,7 +343,7 @@ class Keyspace:
         keyspace._next_generation = meta.next_generation
         keyspace.limit = meta.limit
         keyspace.thresholds = meta.thresholds
-        keyspace.library = meta.library
+        keyspace.library = Library(meta.library)
         keyspace.has_slots = meta.has_slots
         keyspace.ownership = meta.ownership
         keyspace.generations = meta.generations.copy()

@@ -1,82 +1,121 @@
-"""The sources of scripts and functions, as every replica knows them.
+"""The replicated sources of scripts and functions.
 
-A client calls a script by its SHA-1 once a server has seen it. Any node may come to lead, so what one has seen all must
-know: the log says it, and the image has it. It is bounded: of the scripts, the oldest are forgotten (clients send them
-again when they are told so, as after Redis's restart). Functions are data, and stay.
+Clients call a script by its SHA-1 once a server has seen it. Any replica may become the leader, so the sources are part
+of the shard's state. Scripts are a cache: the oldest are evicted, and clients resend them after NOSCRIPT. Functions are
+data and are never evicted.
 
-A `Library` is never changed: whoever changes it puts another in its place.
+The eviction rule is part of the log format, since replicas of all versions must evict the same scripts.
 """
 
 from __future__ import annotations
 
 import hashlib
+import sys
+from collections import ChainMap, OrderedDict
+from collections.abc import Mapping
 
 import msgspec
-from msgspec import structs
 
-MOST_SCRIPT_BYTES = 4 * 1024 * 1024
-"""The limit for all scripts together: each flush writes all of them."""
-
-
-class Sources(dict[str, bytes]):
-    """Scripts by SHA-1, with their total size, so that adding one to a copy need not sum up thousands again."""
-
-    __slots__ = ("size_bytes",)
-
-    def __init__(self, scripts: dict[str, bytes]) -> None:
-        super().__init__(scripts)
-        self.size_bytes: int = scripts.size_bytes if isinstance(scripts, Sources) else sum(map(len, scripts.values()))
-
-    def put_last(self, sha: str, source: bytes) -> None:
-        """Add a script behind all others, also if it was here."""
-        self.size_bytes += len(source) - len(self.pop(sha, b""))
-        self[sha] = source
-
-    def drop_first(self) -> None:
-        """Forget the oldest."""
-        self.size_bytes -= len(self.pop(next(iter(self))))
+MAX_SCRIPT_BYTES = 4 * 1024 * 1024
+"""The limit for all sources of one cache. Each flush writes all scripts of its shard."""
 
 
-class Library(msgspec.Struct, frozen=True, array_like=True):
-    """Scripts and libraries of functions."""
+class ScriptCache:
+    """Script sources by SHA-1, evicted in insertion order."""
+
+    __slots__ = ("_max_count", "_size_bytes", "sources")
+
+    def __init__(self, sources: Mapping[str, bytes], max_count: int = sys.maxsize) -> None:
+        self.sources = OrderedDict(sources)  # a dict scans its deleted entries to find the first live one
+        self._size_bytes = sum(map(len, sources.values()))
+        self._max_count = max_count
+
+    def add(self, sha: str, source: bytes) -> bool:
+        """Make a script the newest one, in amortized O(1). Returns whether others were evicted."""
+        sources = self.sources
+        self._size_bytes += len(source) - len(sources.pop(sha, b""))
+        sources[sha] = source
+        count = len(sources)
+        while (self._size_bytes > MAX_SCRIPT_BYTES and len(sources) > 1) or len(sources) > self._max_count:
+            self._size_bytes -= len(sources.popitem(last=False)[1])
+        return len(sources) < count
+
+
+class LibrarySnapshot(msgspec.Struct, frozen=True, array_like=True):
+    """A `Library` as it is stored in an image or sent to another shard."""
 
     scripts: dict[str, bytes] = {}
-    """Their sources by SHA-1, the oldest first."""
+    """Oldest first."""
     flushes: int = 0
-    """How often all scripts were forgotten."""
     functions: dict[str, bytes] = {}
-    """The code of each library of functions, by its name."""
-
-    def with_script(self, source: bytes) -> Library:
-        """This library with a script added."""
-        scripts = Sources(self.scripts)
-        scripts.put_last(sha1(source), source)
-        while scripts.size_bytes > MOST_SCRIPT_BYTES and len(scripts) > 1:
-            scripts.drop_first()
-        return structs.replace(self, scripts=scripts)
-
-    def without_scripts(self) -> Library:
-        """SCRIPT FLUSH."""
-        return structs.replace(self, scripts={}, flushes=self.flushes + 1)
-
-    def with_functions(self, name: str, code: bytes) -> Library:
-        """A library of functions was loaded; one of the same name is gone."""
-        return structs.replace(self, functions={**self.functions, name: code})
-
-    def with_all(self, other: Library) -> Library:
-        """This library with the sources of another shard's added."""
-        scripts = {**other.scripts, **self.scripts}
-        return structs.replace(self, scripts=scripts, functions={**other.functions, **self.functions})
-
-    def without_functions(self, *names: str) -> Library:
-        """Libraries of functions were deleted."""
-        kept = {name: code for name, code in self.functions.items() if name not in names}
-        return structs.replace(self, functions=kept)
 
 
-EMPTY = Library()
+EMPTY = LibrarySnapshot()
 encode = msgspec.msgpack.Encoder().encode
-decode = msgspec.msgpack.Decoder(Library).decode
+decode = msgspec.msgpack.Decoder(LibrarySnapshot).decode
+
+
+class Library:
+    """The scripts and function libraries of one shard."""
+
+    __slots__ = ("_base", "_cache", "flushes", "functions", "scripts_version")
+
+    def __init__(self, snapshot: LibrarySnapshot = EMPTY) -> None:
+        self._cache = ScriptCache(snapshot.scripts)
+        self._base: dict[str, bytes] = {}
+        """In an overlay, the scripts of the underlying library."""
+        self.scripts_version = object()
+        """A token that is replaced whenever the scripts change."""
+        self.flushes = snapshot.flushes
+        """The number of SCRIPT FLUSH commands so far."""
+        self.functions = snapshot.functions
+        """The code of each function library, by name. Every change replaces the dict."""
+
+    @property
+    def scripts(self) -> Mapping[str, bytes]:
+        """The sources by SHA-1, oldest first."""
+        return ChainMap(self._cache.sources, self._base) if self._base else self._cache.sources
+
+    def script_count(self) -> int:
+        """The number of scripts, in O(1). An overlay counts a reloaded script twice."""
+        return len(self._cache.sources) + len(self._base)
+
+    def overlay(self) -> Library:
+        """A view for speculative execution, in O(1). Changing it neither changes this library nor evicts from it."""
+        overlay = Library()
+        overlay._base, overlay.scripts_version = self._cache.sources, self.scripts_version
+        overlay.flushes, overlay.functions = self.flushes, self.functions
+        return overlay
+
+    def snapshot(self) -> LibrarySnapshot:
+        """An immutable copy, in O(number of scripts)."""
+        return LibrarySnapshot(dict(self.scripts), self.flushes, self.functions)
+
+    def add_script(self, source: bytes) -> None:
+        """Add a script, evicting the oldest ones if necessary."""
+        self._cache.add(sha1(source), source)
+        self.scripts_version = object()
+
+    def flush_scripts(self) -> None:
+        """Remove all scripts."""
+        self._replace_scripts({})
+        self.flushes += 1
+
+    def add_functions(self, name: str, code: bytes) -> None:
+        """Add or replace a function library."""
+        self.functions = {**self.functions, name: code}
+
+    def remove_functions(self, *names: str) -> None:
+        """Remove function libraries."""
+        self.functions = {name: code for name, code in self.functions.items() if name not in names}
+
+    def merge(self, other: LibrarySnapshot) -> None:
+        """Add the scripts and functions of another shard. Existing function libraries take precedence."""
+        self._replace_scripts({**other.scripts, **self.scripts})
+        self.functions = {**other.functions, **self.functions}
+
+    def _replace_scripts(self, sources: Mapping[str, bytes]) -> None:
+        self._cache, self._base, self.scripts_version = ScriptCache(sources), {}, object()
 
 
 def sha1(source: bytes) -> str:

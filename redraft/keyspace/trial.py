@@ -154,6 +154,7 @@ class KeyspaceTrial:
         self._databases, self._generations = keyspace.databases, keyspace.generations.copy()
         keyspace.databases = keyspace.databases.copy()
         self._limit, self._thresholds, self._library = keyspace.limit, keyspace.thresholds, keyspace.library
+        keyspace.library = keyspace.library.overlay()
         self._ownership = keyspace.ownership
         self._next_generation, self._abandoned = keyspace._next_generation, keyspace._abandoned
         self._graveyard, self._waiters = keyspace.graveyard, keyspace.waiters

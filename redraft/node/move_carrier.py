@@ -367,7 +367,8 @@ class Carrier:
             last = part
         for part in self._parts(self._take_changes()):
             last += part  # keys that had to go meanwhile, though no client could ask for them: little more than names
-        answer = yield self._said_with(b"OWN", *_counts_of(last), library.encode(self._keyspace.library), *last)
+        sources = library.encode(self._keyspace.library.snapshot())
+        answer = yield self._said_with(b"OWN", *_counts_of(last), sources, *last)
         self._last_key = last[-2] if last else b""
         expect(answer)
         self._node.slot_map.done.add(self._number)

@@ -6,7 +6,8 @@ node that finds no leader runs those with the flags `no-writes` and `allow-stale
 
 A script that was run once can be called by its SHA-1 at every node, also after the loss of a leader: its source is put
 into the log with what it does first (`keyspace.library`). What the log of the shard does not know, the node may have
-seen (`seen_scripts`).
+seen (`seen_scripts`). A shard that has many scripts logs a further one only at its second call, so that generated
+one-off scripts neither fill its memory nor evict the scripts that clients have loaded.
 
 TIME stands still while a script runs, as in Redis, and no two scripts that write see the same microsecond: many scripts
 use it as a unique name.
@@ -27,7 +28,7 @@ from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.traits import BLOCKS_BY_OPTION, CARRIES_SCRIPT, NAMES_SCRIPT
 from redraft.errors import CommandError
-from redraft.keyspace.library import Library
+from redraft.keyspace.library import MAX_SCRIPT_BYTES, Library
 from redraft.node.busy import Busy
 from redraft.node.channels import kind_of
 from redraft.node.function_libraries import FunctionLibraries
@@ -84,6 +85,8 @@ NEEDS_NO_LEADER = frozenset({"no-writes", "allow-stale"})
 MAY_WRITE = "ERR Can not execute a script with write flag using *_ro command."
 MOST_COMPILED = 1000
 """The size limit of the caches of compiled scripts and of allowed calls."""
+MANY_SCRIPTS = 5000
+"""A shard with this many scripts no longer logs the source of an EVAL at its first call."""
 
 
 class Host(Protocol):
@@ -116,9 +119,11 @@ class Scripts:
         node.settings.on_change("lua-memory-limit", self._follow_limit)
         self._compiled: dict[bytes, Script] = {}
         """Scripts that were compiled, by their sources."""
+        self._compiled_bytes = 0
         self._known: tuple[dict[bytes, Script], dict[bytes, Script]] = {}, {}
-        """The scripts that `_known_in` has and that were called: by their sources, and by the SHA-1 that was sent."""
-        self._known_in: Library | None = None
+        """The scripts that the shard has and that were called: by their sources, and by the SHA-1 that was sent."""
+        self._known_in: object = None
+        """The `Library.scripts_version` for which `_known` is valid."""
         self.functions = FunctionLibraries(self._run_source)
         self.blind = next((each for each in node.table.by_name.values() if each.blind_argc == 3), None)
         """The blind write of a key and a value, unless clients call it by another name."""
@@ -163,7 +168,7 @@ class Scripts:
 
     def _follow_limit(self) -> None:
         self._interpreter = self._new_interpreter()
-        self._compiled.clear()
+        self._compiled, self._compiled_bytes = {}, 0
 
     # Sources.
 
@@ -174,11 +179,11 @@ class Scripts:
         """Compile a script's source. Raises CommandError."""
         script = self._compiled.get(source)
         if script is None:
-            script = self._interpreter.compile(source)
-            if len(self._compiled) >= MOST_COMPILED:
-                self._compiled.clear()
+            if len(self._compiled) >= MOST_COMPILED or self._compiled_bytes > MAX_SCRIPT_BYTES:
+                self._compiled, self._compiled_bytes = {}, 0
                 self._interpreter.reset()
-            self._compiled[source] = script
+            script = self._compiled[source] = self._interpreter.compile(source)
+            self._compiled_bytes += len(source)
         return script
 
     def knows(self, sha: bytes) -> bool:
@@ -199,7 +204,7 @@ class Scripts:
 
     def write(self, trial: Trial, argv: list[bytes], *, by_sha: bool) -> Any:
         """EVAL and EVALSHA."""
-        script = self._known[by_sha].get(argv[1]) if trial.keyspace.library is self._known_in else None
+        script = self._known[by_sha].get(argv[1]) if trial.keyspace.library.scripts_version is self._known_in else None
         if by_sha and script is None and len(argv[1]) != SHA_BYTES:
             raise CommandError(NO_SCRIPT)
         first = 3 + _FEW.get(argv[2], MANY)
@@ -219,13 +224,15 @@ class Scripts:
         """The script that a call names by its source or its SHA-1; its source is logged if the shard lacks it."""
         library = trial.keyspace.library
         source = self._source(library, word) if by_sha else word
+        is_reused = by_sha or source in self._compiled
         script = self.compile(source)
         self._node.seen_scripts.put(script.sha, source)
         if script.sha not in library.scripts:
-            trial.record([b"REDRAFT", b"SCRIPT", source])
+            if is_reused or library.script_count() < MANY_SCRIPTS:
+                trial.record([b"REDRAFT", b"SCRIPT", source])
             return script
-        if library is not self._known_in or len(self._known[by_sha]) >= MOST_COMPILED:
-            self._known, self._known_in = ({}, {}), library
+        if library.scripts_version is not self._known_in or len(self._known[by_sha]) >= MOST_COMPILED:
+            self._known, self._known_in = ({}, {}), library.scripts_version
         self._known[by_sha][word] = script
         return script
 
@@ -261,7 +268,8 @@ class Scripts:
 
     def write_series(self, trial: Trial, argvs: list[list[bytes]], *, by_sha: bool) -> list[Any] | None:
         """Run the leading EVALs or EVALSHAs that call the same, already known script as one series."""
-        script = self._known[by_sha].get(argvs[0][1]) if trial.keyspace.library is self._known_in else None
+        is_current = trial.keyspace.library.scripts_version is self._known_in
+        script = self._known[by_sha].get(argvs[0][1]) if is_current else None
         return None if script is None else self._series(trial, argvs, script.sha, None, script.flags)
 
     def call_series(self, trial: Trial, argvs: list[list[bytes]]) -> list[Any] | None:

@@ -22,10 +22,12 @@ from typing import TYPE_CHECKING, Protocol
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import CARRIES_SCRIPT, NAMES_SCRIPT
 from redraft.ids import GroupId, Term
-from redraft.keyspace.library import MOST_SCRIPT_BYTES, Sources, sha1
+from redraft.keyspace.library import ScriptCache, sha1
 
 if TYPE_CHECKING:
     from redraft.shard.shard import Shard
+
+MAX_SEEN_SCRIPTS = 10_000
 
 
 class Side(Protocol):
@@ -46,7 +48,7 @@ class SeenScripts:
 
     def __init__(self, node: Host) -> None:
         self._node = node
-        self._sources = Sources({})
+        self._cache = ScriptCache({}, MAX_SEEN_SCRIPTS)
         self._flushes: dict[GroupId, int] = {}
         """How often each shard has forgotten its scripts, when this was last looked at."""
         self._sent_in_term: dict[tuple[GroupId, str], Term] = {}
@@ -60,16 +62,13 @@ class SeenScripts:
     def put(self, sha: str, source: bytes) -> None:
         """A script was run here, or loaded."""
         self._follow_flushes()
-        if sha not in self._sources:
-            self._sources.put_last(sha, source)
-            while self._sources.size_bytes > MOST_SCRIPT_BYTES and len(self._sources) > 1:
-                self._sources.drop_first()
-                self._sent_in_term.clear()
+        if self._cache.add(sha, source):
+            self._sent_in_term.clear()
 
     def maybe_get(self, sha: str) -> bytes | None:
         """The source of a script, if it is known."""
         self._follow_flushes()
-        return self._sources.get(sha)
+        return self._cache.sources.get(sha)
 
     def passed_on(self, shard: Shard, command: Command, argv: list[bytes]) -> list[bytes]:
         """The command to forward to a shard's leader: EVALSHA becomes EVAL if the leader may lack the script."""
@@ -90,5 +89,5 @@ class SeenScripts:
             group, flushes = side.shard.group, side.shard.keyspace.library.flushes
             if flushes > before.setdefault(group, flushes):
                 before[group] = flushes
-                self._sources = Sources({})
+                self._cache = ScriptCache({}, MAX_SEEN_SCRIPTS)
                 self._sent_in_term.clear()

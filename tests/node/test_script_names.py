@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from msgspec import structs
-
 from redraft.rdb import functions as payloads
 from support.world import Client, World
 
@@ -27,7 +25,7 @@ def test_libraries_are_listed_whatever_the_case_of_the_pattern(client: Client) -
 
 def test_functions_that_an_older_version_told_apart_by_case_stay(world: World, client: Client) -> None:
     keyspace = world.node.shard.keyspace
-    keyspace.library = structs.replace(keyspace.library, functions={"a": library("a", "Fo"), "b": library("b", "fo")})
+    keyspace.library.functions = {"a": library("a", "Fo"), "b": library("b", "fo")}
     assert client("FUNCTION", "RESTORE", payloads.dump([library("c", "bar")])) == b"OK"
     assert client.pipeline("FCALL Fo 0", "FCALL fo 0") == [b"a", b"b"]
 
