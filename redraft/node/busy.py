@@ -5,9 +5,9 @@ when it has taken too long the server looks at its sockets from there: clients a
 script, or the node. Only their sessions are touched, nothing else of the node. A client that is owed something, or has
 sent what is still to be looked at, waits: replies stay in order.
 
-Other nodes hear nothing from this one meanwhile, and its pulse excuses it as it does for any long command (`liveness`).
-That ends when a node has stood still for `node-stall-timeout`; a script that is at work does not stand still.
-Forwarded commands wait for the script's end; only SCRIPT KILL and FUNCTION KILL take effect earlier (`overhear`).
+Raft messages wait meanwhile, and the node's pulse excuses it as it does for any long command (`liveness`). That ends
+when a node has made no progress for `node-stall-timeout`; a running script counts as progress. Commands that other
+nodes forward are answered like those of local clients (`busy_responder`).
 
 A node that is to stop lets scripts come to their end, but not those that have taken long, nor any where SHUTDOWN NOSAVE
 was said. Such a script has no effect, though it may have written (`gives_up`).
@@ -22,16 +22,13 @@ from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SAVES_FIRST, WAT
 from redraft.errors import CommandError
 from redraft.node.session import Session
 from redraft.resp.reply import Map
-from redraft.shard.entry import pack
 
 if TYPE_CHECKING:
     from redraft.clock import Clock
     from redraft.commands.command import Command
     from redraft.commands.table import CommandTable
-    from redraft.ids import NodeId
     from redraft.node.admission import Admission
     from redraft.node.desk import Desk
-    from redraft.node.links import IncomingLink
     from redraft.node.liveness import Liveness
     from redraft.settings import Settings
 
@@ -44,7 +41,6 @@ UNKILLABLE = (
     "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait the script"
     " termination or kill the server in a hard way using the SHUTDOWN NOSAVE command."
 )
-_KILLS = pack((b"SCRIPT", b"KILL")), pack((b"FUNCTION", b"KILL"))
 PATIENCE_NS = 1_000_000_000
 """A node that is to stop ends a script that has taken so long."""
 LOOK_NS = 10_000_000
@@ -76,6 +72,16 @@ class Host(Protocol):
     def shutdown_requested(self) -> object: ...
 
 
+def is_kill(argv: list[bytes]) -> bool:
+    """Whether a forwarded command is SCRIPT KILL or FUNCTION KILL."""
+    return len(argv) == 2 and argv[0].lower() in (b"script", b"function") and argv[1].lower() == b"kill"
+
+
+def names_function(argv: list[bytes]) -> bool:
+    """Whether a scripting command concerns a function (FCALL, FUNCTION) rather than a script."""
+    return argv[0][:1] in b"fF"
+
+
 def _no() -> bool:
     return False
 
@@ -92,11 +98,8 @@ class Busy:
         at once, and commands that the client has sent behind it are still to be looked at."""
         self._has_written: Callable[[], bool] | None = None
         self._call: list[bytes] = []
-        self._is_read = False
+        self.is_read_only = False
         self._killed = False
-        self._verdicts: dict[tuple[NodeId, int, int], CommandError | None] = {}
-        """The replies to other nodes' requests to end the script: these requests are executed when the script has
-        ended."""
         self._stops = False
         """Whether the node is about to stop."""
         self.gives_up = False
@@ -106,7 +109,7 @@ class Busy:
     def begin(self, call: list[bytes], has_written: Callable[[], bool] | None = None) -> None:
         """A script begins with a client's `call`. `has_written` is None for a read-only script."""
         self._call = call
-        self._is_read = has_written is None
+        self.is_read_only = has_written is None
         self._has_written = has_written or _no
         self._killed = False
         self._began_ns = 0
@@ -122,7 +125,6 @@ class Busy:
         now_ns = self._node.clock.monotonic_ns()
         if not self._began_ns:  # about a millisecond ago; most scripts have ended by then
             self._began_ns = self._progressed_ns = now_ns
-            self._verdicts.clear()
             threshold_ms = self._node.settings.busy_reply_threshold
             self._next_look_ns = now_ns + threshold_ms * 1_000_000 if threshold_ms else 1 << 63
         if now_ns - self._progressed_ns >= self._node.settings.node_stall_timeout * 500_000:
@@ -142,11 +144,17 @@ class Busy:
         """The node is to stop; called by a signal's handler, also while a script runs."""
         self._stops = True
 
-    def _refusal(self) -> str:
+    @property
+    def is_running(self) -> bool:
+        """Whether a script is running."""
+        return self._has_written is not None
+
+    def refusal(self) -> str:
+        """The BUSY error for the running script."""
         return FUNCTION_BUSY if self._runs_function() else BUSY
 
     def _runs_function(self) -> bool:
-        return self._call[0][:1] in b"fF"
+        return names_function(self._call)
 
     def running(self) -> Map | None:
         """What FUNCTION STATS reports about the running function. Raises CommandError if an EVAL script is running."""
@@ -157,33 +165,12 @@ class Busy:
         took_ms = (self._node.clock.monotonic_ns() - self._began_ns) // 1_000_000
         return Map([(b"name", self._call[1]), (b"command", self._call), (b"duration_ms", took_ms)])
 
-    def overhear(self, link: IncomingLink, data: bytes) -> None:
-        """Look for a request to kill the script in bytes from another node. The bytes are received properly once the
-        script has ended. Raises FrameError."""
-        for request in link.new_requests(data):
-            key = (link.peer, request.session, request.number)
-            words = request.commands.upper()
-            if words not in _KILLS or key in self._verdicts:
-                continue
-            try:
-                self.kill(is_function=words == _KILLS[1])
-                self._verdicts[key] = None
-            except CommandError as error:
-                self._verdicts[key] = error
-
-    def kill_for_guest(self, *, is_function: bool) -> None:
-        """As `kill`, for a client of another node, whose request may have been overheard. Raises CommandError."""
-        if not self._verdicts:
-            self.kill(is_function=is_function)
-        elif (error := self._verdicts.pop(next(iter(self._verdicts)))) is not None:
-            raise error
-
     def kill(self, *, is_function: bool) -> None:
         """SCRIPT KILL and FUNCTION KILL. Raises CommandError."""
         if self._has_written is None:
             raise CommandError(NOT_BUSY)
         if self._runs_function() != is_function:
-            raise CommandError(self._refusal())
+            raise CommandError(self.refusal())
         if self._has_written():
             raise CommandError(UNKILLABLE)
         self._killed = True
@@ -191,7 +178,7 @@ class Busy:
     def may_read(self, session: Session) -> bool:
         """Whether a client's socket may be read now: it is owed no earlier reply, so an answer would be in order."""
         has_pending = session.is_owed() or session.blocked is not None or session.out
-        return session.link is None and not has_pending and not (self._is_read and session.id == self.caller)
+        return session.link is None and not has_pending and not (self.is_read_only and session.id == self.caller)
 
     def receive(self, session: Session, data: bytes) -> None:
         """Answer what a client has sent while the script runs; `may_read` must hold for it."""
@@ -222,7 +209,7 @@ class Busy:
             command = node.table.lookup(argv)
             node.admission.admit(session, command, argv)
             if not self._is_allowed(session, command, argv):
-                raise CommandError(self._refusal())
+                raise CommandError(self.refusal())
         except CommandError as error:
             session.reply(node.router.refuse(session, argv, error))
             return

@@ -18,6 +18,9 @@ CLUSTERDOWN. But while it leads itself it waits as long as it leads, and for a l
 Raft tick until there is one: libraries send all that a process wants over one connection, and commands for other shards
 would wait behind them. Scripts with the flag `allow-stale` then run here instead (`resolver`).
 
+While a long script blocks the shard's leader, or so many voters that there is no quorum, held requests are answered
+with BUSY. SCRIPT KILL and FUNCTION KILL go to the node that runs the script, even if it leads nothing.
+
 Invariants: a session has at most one request, and is blocked while it has one; a request is under way only while there
 are links both ways, so that the end of one tells of its loss.
 
@@ -37,6 +40,7 @@ from redraft.commands.traits import ALONE, MAY_WAIT, URGENT
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Term
 from redraft.node.blocking import FOLLOW_MS, TOKEN_BITS, BlockedCall
+from redraft.node.busy import is_kill
 from redraft.node.forwarded import NOBODY, ForwardedRequest, Share
 from redraft.node.frames import FrameError
 from redraft.node.hanging_up import NO_LEADER
@@ -186,6 +190,10 @@ class Forwarding:
         """A Raft tick: what was held back for too long is given up, and so is what is not answered after all."""
         node = self._node
         now_ns = node.clock.monotonic_ns()
+        if node.peers.busy:
+            for request in list(self.held.values()):
+                if not request.is_internal and self.held.get(request.session.id) is request:
+                    self.answer_if_blocked(request)
         is_led = node.shard.raft.leader is not None or self._is_reached(node.shard.raft.leader_id)
         self.is_in_vain = self.is_in_vain and not is_led
         if node.shard.raft.leader is None and not node.liveness.excuses(node.shard.raft.leader_id):
@@ -200,6 +208,32 @@ class Forwarding:
                 request.last_word_ns = 0  # this node did not know for a moment who leads, as when it lets the shard go
             else:
                 self._fail(request, UNKNOWN_OUTCOME)
+
+    def forward_kill(self, session: Session, argv: list[bytes]) -> bool:
+        """Send SCRIPT KILL or FUNCTION KILL to a node that runs a long script. Returns False if there is none."""
+        if self._busy_peer() == NO_NODE:
+            return False
+        request = ForwardedRequest(session, [argv])
+        self.forward(request)
+        self.answer_if_blocked(request)
+        return True
+
+    def _busy_peer(self) -> NodeId:
+        return min(filter(self._is_reached, self._node.peers.busy), default=NO_NODE)
+
+    def answer_if_blocked(self, request: ForwardedRequest) -> None:
+        """Keep a held request from waiting for a long script at another node."""
+        node, raft = self._node, self._node.shard.raft
+        if request.split is None and all(map(is_kill, request.commands)) and (peer := self._busy_peer()) != NO_NODE:
+            self._send(request, peer, raft.term, node.slot_map.epoch_of(node.shard.group))
+            return
+        busy = {peer for peer in node.peers.busy if self._is_reached(peer) or node.liveness.excuses(peer)}
+        voters = busy.intersection(raft.conf.voters)
+        if raft.leader_id in busy or (voters and 2 * len(voters) >= len(raft.conf.voters)):
+            error = CommandError(node.peers.busy[raft.leader_id if raft.leader_id in busy else min(voters)])
+            if request.watches:
+                self.forget_guest(request.session)
+            self._fail(request, (error if request.split is None else errors.exec_aborted_by(error)).text)
 
     def _refuse(self, request: ForwardedRequest) -> None:
         """No leader was found for a request. Where it has a script that runs without one, its commands are looked at

@@ -60,14 +60,6 @@ class Frames(Generic[T]):
             del buffer[:start]
         return frames
 
-    def ahead(self, data: bytes, start: int) -> tuple[list[T], int]:
-        """The frames that would be whole if these bytes came, from the one that begins at `start` on, and where the one
-        behind them begins. Nothing changes. Raises FrameError."""
-        twin = Frames(self._most_bytes, self._decode)
-        whole = bytes(self._buffer) + data
-        frames = twin.feed(whole[start:])
-        return frames, len(whole) - len(twin._buffer)
-
     @property
     def has_part(self) -> bool:
         """Whether there are bytes of a frame that is not whole."""

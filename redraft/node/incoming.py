@@ -224,6 +224,10 @@ class Incoming:
         """A frame has come over a link on which `sender` has proved who it is. Raises FrameError, DivergedError."""
         node, is_late = self._node, False
         node.peers.unheard.discard(sender)
+        if frame.busy:
+            node.peers.busy[sender] = frame.busy
+        elif node.peers.busy:
+            node.peers.busy.pop(sender, None)
         if frame.is_abridged:
             frame = node.abridging.restore(frame)
         words = None
@@ -234,7 +238,8 @@ class Incoming:
             is_late = link is not None and bool(link.run_id) and not link.is_fresh(node.clock.monotonic_ns())
             for side in node.awake:
                 side.clocks.on_word(words[side.shard.group], is_late=is_late)
-        node.liveness.on_frame(sender)
+        if not frame.busy:  # BUSY replies must not keep a blocked leader in office
+            node.liveness.on_frame(sender)
         node.resting.on_frame(sender)
         if node.founding.under_way and frame.standings:
             node.founding.on_gone(frame.standings[-1].gone)

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections import deque
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 
 from msgspec import structs
 
 from redraft.ids import NodeId
 from redraft.node.frames import FrameError, Frames
-from redraft.node.peers import Frame, Request, decode_frame
+from redraft.node.peers import Frame, decode_frame, encode_frame
 from redraft.node.pulse import MOST_PULSE_BYTES, Pulse, PulseError, decode_pulse
 
 if TYPE_CHECKING:
@@ -17,6 +19,9 @@ if TYPE_CHECKING:
 
 MOST_FRAME_BYTES = 3 << 30
 """One entry, and one request or answer, may each be as large as a client's largest command; all else is small."""
+MAX_DEFERRED_BYTES = 64 << 20
+"""The limit for the frames of one link that wait for a script to end. Beyond it they are lost, and the link is cut."""
+DEFERRED_OVERHEAD_BYTES = 64
 FRESH_NS = 1_500_000_000
 """How long a node counts as alive after it has proved to be."""
 
@@ -86,8 +91,12 @@ class IncomingLink:
         """The last beat that came."""
         self._closed = False
         self._frames = Frames(MOST_FRAME_BYTES, decode_frame)
-        self._looked_at = 0
-        """How far `new_requests` has read ahead."""
+        self._deferred: deque[bytes] = deque()
+        """Encoded frames that arrived during a script."""
+        self._deferred_bytes = 0
+        self._is_corrupt = False
+        self._error: FrameError | None = None
+        """Why the link must be cut once the script has ended."""
 
     def is_fresh(self, now_ns: int) -> bool:
         """Whether the other node was there a moment ago: what comes now is no older than that."""
@@ -97,7 +106,9 @@ class IncomingLink:
         """Bytes have come. Raises FrameError."""
         if self._closed:
             return  # another link has taken its place
-        self._looked_at = 0
+        if self._deferred_bytes or self._error:
+            self._receive_deferred(data)
+            data = b""
         for frame in self._frames.feed(data):
             self._node.incoming.receive_frame(self.peer, frame)
         if self._frames.has_part:
@@ -106,10 +117,33 @@ class IncomingLink:
         else:
             self._node.liveness.on_drained(self.peer)
 
-    def new_requests(self, data: bytes) -> list[Request]:
-        """The requests in bytes that wait to be received, except those that were returned before. Raises FrameError."""
-        frames, self._looked_at = self._frames.ahead(data, self._looked_at)
-        return [request for frame in frames for request in frame.requests]
+    def intercept(self, data: bytes, handle: Callable[[Frame], Frame]) -> None:
+        """Take bytes while a script blocks the node. `handle` returns the part of each frame that must wait for the
+        next `receive`."""
+        if self._closed or self._is_corrupt:
+            return
+        try:
+            for frame in map(handle, self._frames.feed(data)):
+                if self._error is None and frame != Frame(table_version=frame.table_version):
+                    self._defer(frame)
+        except FrameError as error:
+            self._error, self._is_corrupt = error, True
+
+    def _defer(self, frame: Frame) -> None:
+        self._deferred.append(encode_frame(frame))
+        self._deferred_bytes += len(self._deferred[-1]) + DEFERRED_OVERHEAD_BYTES
+        if self._deferred_bytes > MAX_DEFERRED_BYTES:
+            self._deferred.clear()
+            self._error = FrameError("too much data arrived while a script was running")
+
+    def _receive_deferred(self, data: bytes) -> None:
+        """Process the deferred frames, and then `data`. Any of them may start a script that defers further ones."""
+        self._deferred.extend(map(encode_frame, self._frames.feed(data)))
+        self._deferred_bytes = 0
+        while self._deferred and self._error is None:
+            self._node.incoming.receive_frame(self.peer, decode_frame(self._deferred.popleft()))
+        if self._error is not None:
+            raise self._error
 
     def close(self) -> None:
         """The connection has ended, and with it the sessions that the other node has here."""

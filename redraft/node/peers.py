@@ -155,6 +155,8 @@ class Frame(msgspec.Struct, frozen=True, array_like=True):
     """The version of the config table by which the sender has made this frame; 0 if it runs an older version."""
     is_abridged: bool = False
     """Whether keys were left out of its entries or requests (see `abridging`)."""
+    busy: str = ""
+    """The BUSY error, if the sender made this frame from within a long script (see `busy_responder`)."""
 
 
 FULL_BYTES = 64 << 20
@@ -209,6 +211,9 @@ class Peers:
         """When the link to each node was opened, by the wall clock."""
         self.unheard: set[NodeId] = set()
         """The nodes whose link to here was lost, and from which no frame has come since."""
+        self.busy: dict[NodeId, str] = {}
+        """The BUSY error of each node whose last frame was sent from within a long script."""
+        self._is_busy_announced = False
         self._frames: dict[NodeId, Frame] = {}
         """What each node is told with this tick, if anything."""
         self._offered: dict[NodeId, Standing] = {}
@@ -380,8 +385,22 @@ class Peers:
         """Tell a node how far this one is with the next frame that leaves anyway."""
         self._offered[peer] = standing
 
+    def take_busy_frames(self, word: Callable[[], ClockWord], error: str) -> list[tuple[NodeId, bytes]]:
+        """As `take_frames`, from within a long script. Every node is told of the script, and again when it ends."""
+        for peer in self._links:
+            if (peer in self._frames or not self._is_busy_announced) and (frame := self._frame(peer)) is not None:
+                self._frames[peer] = structs.replace(frame, busy=error)
+        self._is_busy_announced = False
+        frames = self.take_frames(word)
+        self._is_busy_announced = True
+        return frames
+
     def take_frames(self, word: Callable[[], ClockWord]) -> list[tuple[NodeId, bytes]]:
         """The frames of this tick, encoded; `word` is what the clocks here show."""
+        if self._is_busy_announced:
+            self._is_busy_announced = False
+            for peer in self._links:
+                self._frame(peer)
         frames = [(peer, _encode(frame)) for peer, frame in self._full]
         self._full.clear()
         self._sizes.clear()

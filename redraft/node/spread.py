@@ -23,7 +23,7 @@ no share was about, or libraries of functions that were not loaded or deleted th
 second time (FUNCTION LOAD), the client is answered as for the first.
 
 The first error counts, where there is one; but a write that some shards have done, or may have done, is answered
-UNKNOWN where another shard has no leader.
+UNKNOWN where another shard has no leader or is blocked by a script.
 
 A command whose outcome depends on all its keys at once cannot be divided (MSETNX), nor can what belongs to a
 transaction; SCAN goes from shard to shard by its cursor, which begins with a slot.
@@ -58,9 +58,11 @@ if TYPE_CHECKING:
 PutTogether = Callable[[list[bytes]], bytes]
 """Makes one encoded reply of the encoded replies of all shares."""
 ERRORS = (b"-", b"!")
-NOT_EXECUTED = b"-CLUSTERDOWN "
-"""Begins the answer to a share that was not done for want of a leader."""
+BUSY = b"-BUSY "
+NOT_EXECUTED = (b"-CLUSTERDOWN ", BUSY)
+"""Begins the answer to a share that was not done for want of a leader, or because a script blocks it."""
 NOT_BUSY = b"-NOTBUSY "
+PARTLY_BUSY = b"-UNKNOWN a shard is busy running a script: the write may have been applied to other shards\r\n"
 
 
 class Side(Protocol):
@@ -136,6 +138,8 @@ class Spreads:
             if error is None:
                 return put_together(replies)
             is_done_in_part = any(not each.startswith(NOT_EXECUTED) for each in replies)
+            if command.kind is Kind.DATA_WRITE and is_done_in_part and error.startswith(BUSY):
+                return PARTLY_BUSY
             if command.kind is Kind.DATA_WRITE and is_done_in_part and ends_with_lost_leader(error):
                 return encode(CommandError(UNKNOWN_OUTCOME), 2)
             return error

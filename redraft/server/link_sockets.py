@@ -102,6 +102,8 @@ class LinkSockets:
         self._wake = wake
         self._links: dict[int, OutgoingLink] = {}
         self._by_peer: dict[NodeId, OutgoingLink] = {}
+        self._broken: set[OutgoingLink] = set()
+        """Links that failed during a script. The node is told after it."""
 
     def __contains__(self, fd: int) -> bool:
         return fd in self._links
@@ -151,6 +153,9 @@ class LinkSockets:
 
     def send_frames(self) -> None:
         """Send what the node has to say to others: one frame each."""
+        while self._broken:
+            if not (link := self._broken.pop()).lost.is_set():
+                self._lose(link)
         for peer, frame in self._node.take_frames():
             link = self._by_peer[peer]
             try:
@@ -159,6 +164,19 @@ class LinkSockets:
             except OSError as error:
                 log.debug("the link to node %d has broken: %s", peer, error)
                 self._lose(link)
+
+    def send_while_busy(self, frames: list[tuple[NodeId, bytes]]) -> None:
+        """Send frames, and earlier unsent bytes, from within a script. The node is not called."""
+        for link in set(self._links.values()) - self._broken:
+            try:
+                link.flush()
+                for peer, frame in frames:
+                    if peer == link.peer:
+                        link.send(frame)
+                self._watch(link)
+            except OSError as error:
+                log.debug("the link to node %d has broken: %s", link.peer, error)
+                self._broken.add(link)
 
     def close(self) -> None:
         """Close all links, and mark them as lost."""

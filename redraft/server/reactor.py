@@ -24,7 +24,6 @@ from __future__ import annotations
 import logging
 import os
 import select
-import socket
 import ssl
 import time
 from collections.abc import Awaitable, Callable
@@ -32,7 +31,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from redraft.ids import NodeId
-from redraft.node.frames import FrameError
+from redraft.node.busy_responder import BusyResponder
 from redraft.node.jobs import Job
 from redraft.node.links import IncomingLink
 from redraft.node.node import Node
@@ -107,6 +106,9 @@ class Reactor:
         self.links = LinkSockets(node, self._epoll, self.wake)
         self.writer = Writer(node, self._epoll, self.close, self.wake)
         node.busy.look = self._serve_while_busy
+        self._busy_responder = BusyResponder(node.busy, node.peers, node.desk, node.table, node.clock_word)
+        self._intercepted: set[Session] = set()
+        """Peer sessions that were read during a script, and may have deferred frames."""
         self._paused: set[Connection] = set()
         self._wake_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._epoll.register(self._wake_fd, select.EPOLLIN)
@@ -312,7 +314,7 @@ class Reactor:
             connection = self._connections.get(fd) or self.acceptor.look_at(fd)
             if connection is None or not busy.may_read(connection.session):
                 if connection is not None and isinstance(connection.session.link, IncomingLink):
-                    self._overhear(connection, connection.session.link)
+                    self._intercept(connection, connection.session.link)
                 continue
             try:
                 data = connection.recv(RECEIVE_BYTES)
@@ -324,22 +326,26 @@ class Reactor:
                 busy.receive(connection.session, data)
             else:
                 self.close(connection)
+        self.links.send_while_busy(self._busy_responder.take_frames())
         desk.send_within_tick(self.writer.send_all)
 
-    def _overhear(self, connection: Connection, link: IncomingLink) -> None:
-        """Look at what another node has sent, and leave it where it is; with TLS nothing can be looked at so."""
-        if not isinstance(connection.socket, socket.socket):
-            return
+    def _intercept(self, connection: Connection, link: IncomingLink) -> None:
+        """Read a peer's link during a script. If the link has ended, a later tick closes it."""
         try:
-            self._node.busy.overhear(link, connection.socket.recv(RECEIVE_LARGE_BYTES, socket.MSG_PEEK))
-        except (OSError, FrameError) as error:
-            log.debug("node %d will be heard later: %s", link.peer, error)
+            data = connection.recv(RECEIVE_LARGE_BYTES)
+        except OSError:
+            return
+        self._busy_responder.receive(link, data)
+        self._intercepted.add(connection.session)
+        self.wake()
 
     # Reading.
 
     def _other_event(self, fd: int, event: int) -> None:
         if fd == self._wake_fd:
             os.eventfd_read(fd)
+            while self._intercepted:
+                self._node.receive(self._intercepted.pop(), b"")
         elif fd in self.links:
             self.links.look_at(fd, event)
         elif (connection := self.acceptor.look_at(fd)) is not None:

@@ -41,21 +41,6 @@ def test_the_fuzz_begins_with_frames_that_are_taken(fleet: Fleet) -> None:
     assert fleet[2].connect()("PING") == b"PONG"
 
 
-def test_what_waits_to_be_received_is_told_once(fleet: Fleet) -> None:
-    """A script that runs for long has it looked at a hundred times a second."""
-    requests = [Request(number, 1, 0, 2, pack((b"SCRIPT", b"KILL"))) for number in range(4)]
-    frames = [framed(encode_frame(Frame(requests=[request]))) for request in requests]
-    link = IncomingLink(fleet[2].node, NodeId(1))
-    link.receive(frames[0][:5])
-    first = frames[0][5:]
-    assert link.new_requests(first) == requests[:1]
-    assert link.new_requests(first) == []
-    assert link.new_requests(first + frames[1] + frames[2][:7]) == requests[1:2]
-    assert link.new_requests(first + b"".join(frames[1:])) == requests[2:]
-    link.receive(first + frames[1])
-    assert link.new_requests(b"".join(frames[2:])) == requests[2:]
-
-
 @pytest.mark.parametrize("seed", range(200))
 def test_bytes_that_are_no_frame_are_refused(seed: int) -> None:
     random_ = Random(seed)

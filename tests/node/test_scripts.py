@@ -8,11 +8,8 @@ import hiredis
 import pytest
 
 from redraft.node.busy import PATIENCE_NS
-from redraft.node.frames import framed
-from redraft.node.links import IncomingLink
 from support.fleet import Fleet
 from support.processes import as_bytes
-from support.shards import fleet_of_four, place_of
 from support.world import Client, World
 
 INCR = "return redis.call('INCR', KEYS[1])"
@@ -308,22 +305,3 @@ def test_nothing_is_done_of_a_script_during_which_a_client_stops_the_node() -> N
     world.settle()
     assert str(client.replies()[0]).startswith("CLUSTERDOWN ")
     assert client("MGET a b") == [None, None]
-
-
-@pytest.mark.parametrize(("deed", "answer"), [("GET", "b'OK'"), ("INCR", "UNKILLABLE")])
-def test_script_kill_tells_of_the_shard_where_a_script_runs(deed: str, answer: str) -> None:
-    fleet = risen(fleet_of_four())
-    leader, killer = fleet[2], fleet[3].connect()
-    assert str(ask(fleet, killer, "SCRIPT", "KILL")).startswith("NOTBUSY ")
-    key = next(key for key in (b"a", b"b", b"c") if place_of(key, leader))
-    killer.ask("SCRIPT KILL")
-    fleet[3].tick()
-    frames = b"".join(framed(frame) for peer, frame in fleet[3].frames if peer == leader.id)
-    leader.node.busy.look = lambda: leader.node.busy.overhear(IncomingLink(leader.node, fleet[3].id), frames)
-    leader.node.settings.busy_reply_threshold, leader.clock.look_ns = 1, 1_000_000
-    source = f"redis.call('{deed}', KEYS[1]) for i = 1, 1e5 do end"
-    leader.connect().send(hiredis.pack_command(("EVAL", source, 1, key)))
-    leader.tick()
-    leader.clock.look_ns = 0
-    fleet.settle()
-    assert str(killer.replies()[0]).startswith(answer)

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -27,7 +26,6 @@ from redraft.errors import DamagedDataError, OldCopyError, RedraftError, Storage
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.levels import NEWEST
 from redraft.node.composition import Stored, add_groups, begin_to_serve, flush_at_stop, new_node
-from redraft.node.frames import FrameError
 from redraft.node.jobs import Job
 from redraft.node.links import IncomingLink
 from redraft.node.node import Node
@@ -44,6 +42,7 @@ from redraft.raft.member import RaftNode
 from redraft.raft.messages import ConfState
 from redraft.settings import Settings
 from redraft.shard.shard import Shard
+from sim.busy_peers import SelectiveResponder
 from sim.clocks import SimClock
 from sim.dials import SECRET
 from sim.disk import Disk, SimShardStorage, copy_of
@@ -636,20 +635,23 @@ class Machine:
         return self._takes_time(self._collect)
 
     def _serve_while_busy(self) -> None:
-        """What the reactor does while a script takes long: it answers those who can be answered now, and looks at what
-        other nodes have sent."""
+        """What the reactor does while a script takes long: it answers those who can be answered now, also at other
+        nodes."""
         busy, desk, long_scripts = self.node.busy, self.node.desk, self.cluster.long_scripts
+        responder = SelectiveResponder(self)
         for end in [each for each in self.ends.values() if any(each is other for other, _ in self.inbox)]:
             chunks, link = [data for other, data in self.inbox if other is end], end.session.link
             if isinstance(link, IncomingLink):
-                with suppress(FrameError):  # it is raised again when the bytes are received
-                    busy.overhear(link, b"".join([data for data in chunks if data is not None]))
+                responder.receive(link, b"".join([data for data in chunks if data is not None]))
+                # An empty read takes the place of each chunk, so that the deferred frames are processed.
+                self.inbox = deque((other, b"" if other is end and data else data) for other, data in self.inbox)
             elif long_scripts and long_scripts.expects_busy(end.connection.wires[1].end) and busy.may_read(end.session):
                 self.inbox.remove((end, chunks[0]))
                 if chunks[0] is None:
                     self.close(end, told=True)
                 else:
                     busy.receive(end.session, chunks[0])
+        self._transmit(responder.take_frames())
         desk.send_within_tick(self._send_replies)
 
     def _collect(self) -> None:
@@ -774,7 +776,10 @@ class Machine:
             self.wake()
 
     def _send_frames(self) -> None:
-        for peer, frame in self.node.take_frames():
+        self._transmit(self.node.take_frames())
+
+    def _transmit(self, frames: list[tuple[NodeId, bytes]]) -> None:
+        for peer, frame in frames:
             self.events.note(frame)
             self.keeper.send(peer, frame)
             if self.cluster.on_frame is not None:

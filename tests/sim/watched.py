@@ -26,6 +26,7 @@ from redraft.raft.messages import AnyMessage, Append
 from redraft.raft.ready import ReadState, Ready
 from redraft.shard.batch import Batch
 from redraft.shard.shard import AppliedPoint, Outcome, Shard
+from sim.busy_peers import expects_busy
 from sim.events import MS
 
 if TYPE_CHECKING:
@@ -61,7 +62,13 @@ class WatchedForwarding(Forwarding):
     def __init__(self, machine: Machine, node: Side) -> None:
         super().__init__(node)
         self._cluster = machine.cluster
+        self._machine = machine
         self.by_majority = False
+
+    def answer_if_blocked(self, request: ForwardedRequest) -> None:
+        """Answer BUSY only to clients that expect it."""
+        if expects_busy(self._machine, request):
+            super().answer_if_blocked(request)
 
     def forward(self, request: ForwardedRequest) -> None:
         """Have the leader execute commands."""

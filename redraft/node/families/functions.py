@@ -179,5 +179,4 @@ def function_stats(context: SessionContext, argv: list[bytes]) -> Any:
     traits="for_leader",
 )
 def function_kill(context: SessionContext, argv: list[bytes]) -> Any:
-    kill_script(context, is_function=True)
-    return OK
+    return kill_script(context, argv, is_function=True)

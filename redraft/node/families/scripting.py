@@ -11,6 +11,7 @@ from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.levels import SCRIPTS
 from redraft.node.scripts import Scripts
+from redraft.node.session import NO_REPLY
 from redraft.node.session_context import SessionContext
 from redraft.resp.reply import OK
 from redraft.shard.trial import Trial
@@ -124,14 +125,16 @@ def script_debug(context: SessionContext, argv: list[bytes]) -> Any:
     "SCRIPT KILL", 2, "noscript allow_busy", summary="End the script that runs", tips=_ONE_SUCCEEDS, traits="for_leader"
 )
 def script_kill(context: SessionContext, argv: list[bytes]) -> Any:
-    kill_script(context, is_function=False)
+    return kill_script(context, argv, is_function=False)
+
+
+def kill_script(context: SessionContext, argv: list[bytes], *, is_function: bool) -> Any:
+    """Kill the script that runs at this node, or else one that blocks another node. Raises CommandError."""
+    node = context.node
+    if not node.busy.is_running and not context.in_transaction and node.forwarding.forward_kill(context.session, argv):
+        return NO_REPLY
+    node.busy.kill(is_function=is_function)
     return OK
-
-
-def kill_script(context: SessionContext, *, is_function: bool) -> None:
-    """End the script that runs, at the client's node or else at the leader. Raises CommandError."""
-    busy = context.node.busy
-    (busy.kill_for_guest if context.session.is_guest else busy.kill)(is_function=is_function)
 
 
 def check_flush_mode(argv: list[bytes], refusal: str) -> None:

@@ -1,0 +1,40 @@
+"""Restricts BUSY replies for forwarded commands to the simulated clients that expect them (`sim.long_scripts`)."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from redraft.node.busy_responder import BusyResponder
+
+if TYPE_CHECKING:
+    from redraft.ids import NodeId
+    from redraft.node.forwarded import ForwardedRequest
+    from redraft.node.peers import Request
+    from sim.machine import Machine
+
+
+def expects_busy(machine: Machine, request: ForwardedRequest) -> bool:
+    """Whether a request may be answered from within a long script."""
+    if request.commands == [[b"SCRIPT", b"KILL"]]:
+        return True
+    long_scripts = machine.cluster.long_scripts
+    sessions = [share[0] for share in request.shares] or [request.session]
+    ends = [machine.ends.get(session.whole or session) for session in sessions]
+    return all(end and long_scripts and long_scripts.expects_busy(end.connection.wires[1].end) for end in ends)
+
+
+class SelectiveResponder(BusyResponder):
+    """Defers the requests of all other clients until the script has ended."""
+
+    def __init__(self, machine: Machine) -> None:
+        node = machine.node
+        super().__init__(node.busy, node.peers, node.desk, node.table, node.clock_word)
+        self._cluster = machine.cluster
+
+    def answer(self, peer: NodeId, request: Request) -> Request | None:
+        for sender in [machine for machine in self._cluster.up() if machine.id == peer]:
+            for side in sender.node.sides:
+                origin = side.forwarding._requests.get(request.session)
+                if origin is not None and expects_busy(sender, origin):
+                    return super().answer(peer, request)
+        return request
