@@ -46,5 +46,7 @@ WITNESSES = 17
 FRESH_PLANS = 17
 CHECKPOINTS = 18
 SIDELOADING = 18
-NEWEST = 18
+EVICTION_HOLD = 19
+"""The config log can record that eviction was enabled after an upgrade (`node.eviction_hold`)."""
+NEWEST = 19
 """What this version knows."""

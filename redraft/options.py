@@ -203,6 +203,10 @@ _LIVE = (
     _row(GENERAL, "dir", Directory(), "./redraft-data",
          "Directory of the data. It is made when absent and belongs to one process at a time.", mutable=False),
     _row(GENERAL, "databases", Int(1), "16", "Databases that SELECT may choose.", mutable=False),
+    _row(GENERAL, "scan-order", Enum(("slot", "key")), "slot",
+         "The order of SCAN across calls. slot: a cursor is valid at every node and after a restart. key: ascending "
+         "keys, but only the node that issued a cursor knows it, and an unknown cursor restarts the scan. A cluster "
+         "that has or had several shards always scans by slot."),
 
     _row(LOG, "loglevel", Enum(("debug", "verbose", "notice", "warning")), "notice",
          "How much is told: debug (everything), verbose, notice (what an operator wants), warning (what "
@@ -345,7 +349,9 @@ _LIVE = (
                "allkeys-lru", "allkeys-lfu", "allkeys-random", "noeviction")),
          "noeviction",
          "What goes when maxmemory is reached: nothing (writes are refused), or keys by recency (lru), frequency "
-         "(lfu), chance or nearest expiry (ttl), among all keys or only those that expire (volatile)."),
+         "(lfu), chance or nearest expiry (ttl), among all keys or only those that expire (volatile). After an "
+         "upgrade from a version that never evicted, it takes effect only once it is set with CONFIG SET.",
+         volatile=True),
     _row(MEMORY, "disk-reserve", _SIZE, "64mb",
          "What must be free on the disks of most nodes, but at most a tenth of each: else writes that need room are "
          "refused, for a node whose disk is full stops. 0: they never are."),

@@ -125,6 +125,7 @@ class Settings:
     redirect: str
     rename_command: tuple[tuple[str, str], ...]
     requirepass: bytes
+    scan_order: str
     set_max_intset_entries: int
     slowlog_log_slower_than: int
     slowlog_max_len: int

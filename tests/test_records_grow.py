@@ -7,7 +7,19 @@ import msgspec
 import pytest
 
 from redraft.cluster import changes, config_group, records, table
-from redraft.cluster.changes import Admit, Announce, Cleared, Drop, Found, Left, Place, Retire, Rise, Survive
+from redraft.cluster.changes import (
+    Admit,
+    Announce,
+    Cleared,
+    ConfirmEviction,
+    Drop,
+    Found,
+    Left,
+    Place,
+    Retire,
+    Rise,
+    Survive,
+)
 from redraft.cluster.config_group import Proposal
 from redraft.cluster.records import NodeRecord, ShardRecord
 from redraft.cluster.table import Table
@@ -76,7 +88,7 @@ RECORDS: list[msgspec.Struct] = [
     Published(False, b"x", b"y"), SlowFrom(1), SlowCommand(1, [b"GET", b"k"], 2, 3), SlowClient(1, b"a:1", b"me"),
     Proposal(ONE, 1, Drop(ONE)),
     Found({ONE: NODE}), Announce(ONE, "a:1", "i"), Admit("a:1", "i"), Retire(ONE), Left(FIRST_SHARD_GROUP, ONE),
-    Place(FIRST_SHARD_GROUP, (ONE,)), Cleared(FIRST_SHARD_GROUP, ONE),
+    Place(FIRST_SHARD_GROUP, (ONE,)), Cleared(FIRST_SHARD_GROUP, ONE), ConfirmEviction(),
     Drop(ONE), Survive(ONE), Rise(2), Table(1, {ONE: NODE}, {FIRST_SHARD_GROUP: SHARD}, ONE), NODE, SHARD,
     META, Waiter(1, 0, [b"key"], [b"BLPOP", b"key", b"0"], b"list", 0), Thresholds(), AppliedPoint(AT, TERM),
     FlushPoint(AppliedPoint(AT, TERM), META), ImageMeta(1, 4, b"state"), Contents(SnapshotMeta(AT, TERM), []),

@@ -207,6 +207,8 @@ def _wrong(member: Row, own: Row, silence: str, *, has_leader: bool) -> list[str
         found.append(f"{name} is behind by {member['lag']} entries")
     if abs(offset := own.get("clock-offset-ms", 0)) > CLOCK_MS:
         found.append(f"the clock of {name} is {abs(offset)} ms {'ahead' if offset > 0 else 'behind'}")
+    if hold := own.get("eviction-hold"):
+        found.append(f"{name}: {hold}")
     if (free := own.get("disk-free-percent", 100)) < FREE_PERCENT:
         found.append(f"the disk of {name} is nearly full: {free} % are free")
     if trouble := own.get("archive-trouble"):

@@ -89,7 +89,11 @@ class Rise(msgspec.Struct, frozen=True, array_like=True, tag="rise"):
     level: int
 
 
+class ConfirmEviction(msgspec.Struct, frozen=True, array_like=True, tag="confirm-eviction"):
+    """An operator has set an eviction policy, which lifts `Table.eviction_hold`. Needs level `EVICTION_HOLD`."""
+
+
 Change = (
-    Found | Announce | Admit | Retire | Left | Place | Cleared | Drop | Survive | Rise
+    Found | Announce | Admit | Retire | Left | Place | Cleared | Drop | Survive | Rise | ConfirmEviction
     | MoveSlots | SplitShard | CancelMove | EndMove | Settle | Settled
 )  # fmt: skip

@@ -28,7 +28,20 @@ import msgspec
 from msgspec import structs
 
 from redraft.cluster import slot_moves
-from redraft.cluster.changes import Admit, Announce, Change, Cleared, Drop, Found, Left, Place, Retire, Rise, Survive
+from redraft.cluster.changes import (
+    Admit,
+    Announce,
+    Change,
+    Cleared,
+    ConfirmEviction,
+    Drop,
+    Found,
+    Left,
+    Place,
+    Retire,
+    Rise,
+    Survive,
+)
 from redraft.cluster.records import ALL_SLOTS, NodeRecord, Recovery, ShardRecord, first_slots, slot_ranges
 from redraft.cluster.slot_moves import (
     CancelMove,
@@ -43,7 +56,7 @@ from redraft.cluster.slot_moves import (
 )  # fmt: skip
 from redraft.cluster.spread import Spreading, first_replicas
 from redraft.ids import FIRST_SHARD_GROUP, MOST_SHARDS, NO_NODE, GroupId, NodeId
-from redraft.levels import FIRST, FRESH_PLANS, MOVES, REPLICAS, SHARDS
+from redraft.levels import EVICTION_HOLD, EVICTIONS, FIRST, FRESH_PLANS, MOVES, REPLICAS, SHARDS
 from redraft.slots import SlotRanges, in_ranges, ranges_of
 
 MOST_ENDED = 16
@@ -71,6 +84,9 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
     first_shards: int = 0
     """How many shards the cluster was founded with, if it has got others since; else 0."""
     recovery: Recovery = Recovery.NONE
+    eviction_hold: bool = False
+    """Whether the cluster ran a version that never evicted, and eviction has not been enabled since. Older versions
+    lack this field, so it must not affect which of their changes make a new version of the table."""
 
     def after(self, change: Change) -> Table:
         """The table after a change; this one if it is made already. Raises RefusedError."""
@@ -100,6 +116,8 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
                 return structs.replace(self._next(alone, shards), recovery=Recovery.BEGUN)
             case Rise():
                 return self._rise(change)
+            case ConfirmEviction():
+                return structs.replace(self._next(self.nodes), eviction_hold=False) if self.eviction_hold else self
             case MoveSlots():
                 return self._move(change)
             case SplitShard():
@@ -153,7 +171,10 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         said = NodeRecord(
             change.address, change.incarnation, record.leaving, record.successor, change.level, change.zone
         )
-        return self if said == record else self._next({**self.nodes, change.node: said})
+        if said == record:
+            return self
+        hold = self.eviction_hold or change.level < EVICTIONS
+        return structs.replace(self._next({**self.nodes, change.node: said}), eviction_hold=hold)
 
     def _admit(self, change: Admit) -> Table:
         if not self.version:
@@ -280,7 +301,9 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         for node, record in self.nodes.items():
             if record.level < change.level:
                 raise RefusedError(f"node {node} runs a version of feature level {record.level}")
-        return structs.replace(self._next(self.nodes), level=change.level)
+        # A cluster that reached one of these levels has been evicting already.
+        hold = self.eviction_hold and not EVICTIONS <= change.level < EVICTION_HOLD
+        return structs.replace(self._next(self.nodes), level=change.level, eviction_hold=hold)
 
     # Slots.
 

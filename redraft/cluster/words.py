@@ -2,7 +2,20 @@
 
 from __future__ import annotations
 
-from redraft.cluster.changes import Admit, Announce, Change, Cleared, Drop, Found, Left, Place, Retire, Rise, Survive
+from redraft.cluster.changes import (
+    Admit,
+    Announce,
+    Change,
+    Cleared,
+    ConfirmEviction,
+    Drop,
+    Found,
+    Left,
+    Place,
+    Retire,
+    Rise,
+    Survive,
+)
 from redraft.cluster.slot_moves import CancelMove, EndMove, MoveSlots, Settle, Settled, SplitShard
 from redraft.ids import group_name
 from redraft.raft.membership import ChangeKind, ConfChange
@@ -39,6 +52,8 @@ def change_in_words(change: Change) -> str:
             return f"node {change.node} is of the cluster no more"
         case Survive():
             return f"node {change.node} goes on alone"
+        case ConfirmEviction():
+            return "eviction is enabled"
         case Rise():
             return f"feature level {change.level} is in use"
         case MoveSlots(emptied=emptied) if emptied is not None:

@@ -21,6 +21,7 @@ from redraft.commands import errors
 from redraft.commands.events import Call
 from redraft.errors import CommandError
 from redraft.keyspace.database import Database
+from redraft.keyspace.key_cursors import KeyCursors
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.uses import KeyspaceUses
 from redraft.keyspace.waiters import Waiter
@@ -43,6 +44,7 @@ class Context:
         "database",
         "db",
         "in_transaction",
+        "key_cursors",
         "keyspace",
         "now_ms",
         "scripts",
@@ -79,6 +81,8 @@ class Context:
         """The key that a blocked command is being tried again for: it may look at no other."""
         self.scripts: Any = None
         """Runs scripts that only read; the node's."""
+        self.key_cursors: KeyCursors | None = None
+        """This node's key-ordered scans; only reads have them."""
         self.uses: KeyspaceUses | None = None
         """When keys were used, as far as this replica knows; nothing that is replicated may depend on it."""
         self.call: Call | None = None

@@ -2,11 +2,13 @@
 
 Since keys are ordered, `KEYS user:*` walks only what begins with `user:`. SCAN does so where that is little; otherwise
 it walks through all keys by place (`keyspace.key_places`). It may change from one to the other at any call: both go on
-at the place that the cursor is, and what stands before it has been seen.
+at the place that the cursor is, and what stands before it has been seen. Each reply is sorted. With `scan-order key`
+the whole scan is in key order (`keyspace.key_cursors`).
 """
 
 from __future__ import annotations
 
+from itertools import islice, takewhile
 from typing import Any
 
 from redraft import glob
@@ -16,7 +18,7 @@ from redraft.commands.events import Call
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.keyspace.database import Database
-from redraft.keyspace.key_places import PLACES, place_of
+from redraft.keyspace.key_places import FIRST_PLACE, PLACES, place_of
 from redraft.resp.reply import OK, Status
 from redraft.slots import key_slot
 from redraft.values import codec
@@ -308,12 +310,16 @@ def scan(context: Context, argv: list[bytes]) -> Any:
             wanted_type = argv[position + 1].lower()
         else:
             raise CommandError(errors.SYNTAX)
-    place = cursor if cursor < PLACES else 0  # a cursor that redraft never gave begins a new scan
     matches = glob.matcher(pattern)
     prefix = glob.prefix(pattern)
+    if (cursors := context.key_cursors) is not None and cursors.handles(cursor):
+        keys, has_more = _next_in_key_order(context.db, prefix, cursors.last_key(cursor), count)
+        following = cursors.add(keys[-1]) if has_more else 0
+        return [b"%d" % following, _those_there(context, list(filter(matches, keys)), wanted_type)]
+    place = cursor if cursor < PLACES else 0  # any other cursor begins a new scan
     if prefix and (near := context.db.order.maybe_range(prefix, _end_of(prefix), max(count, SCAN_AT_ONCE))) is not None:
         found = _those_there(context, list(filter(matches, near)), wanted_type)
-        return [b"0", [key for key in found if place_of(key) >= place] if place else found]
+        return [b"0", [key for key in found if place_of(key) >= place] if place > FIRST_PLACE else found]
     found = []
     looked_at = 0
     while True:
@@ -321,7 +327,14 @@ def scan(context: Context, argv: list[bytes]) -> Any:
         found += _those_there(context, keys if pattern == b"*" else list(filter(matches, keys)), wanted_type)
         looked_at += len(keys)
         if not place or not keys or 2 * len(found) >= count or looked_at + count > SCAN_AT_ONCE:
-            return [b"%d" % place, found]
+            return [b"%d" % place, sorted(found)]
+
+
+def _next_in_key_order(db: Database, prefix: bytes, last_key: bytes | None, count: int) -> tuple[list[bytes], bool]:
+    """Up to `count` keys with a prefix that follow `last_key`, and whether there are more."""
+    keys = db.keys_from(prefix) if last_key is None or last_key < prefix else db.keys_from(last_key, after=True)
+    keys = takewhile(lambda key: key.startswith(prefix), keys)
+    return list(islice(keys, count)), next(keys, None) is not None
 
 
 def _end_of(prefix: bytes) -> bytes | None:

@@ -25,7 +25,7 @@ from starlette.responses import JSONResponse, Response
 from redraft.http.bodies import read_body
 from redraft.http.problems import Problem, checked
 from redraft.http.view import NodeView, Words, ask
-from redraft.keyspace.key_places import PLACES, place_of
+from redraft.keyspace.key_places import FIRST_PLACE, PLACES, place_of
 from redraft.resp.client import ErrorReply
 
 PREFIX = b"/kv/"
@@ -158,7 +158,7 @@ class Keys:
         pattern = re.sub(rb"([\\*?\[\]])", rb"\\\1", prefix) + b"*"
         found: list[bytes] = []
         for _ in range(MOST_SCANS):
-            words = (b"SCAN", b"%d" % place, b"MATCH", pattern, b"COUNT", b"%d" % limit)
+            words = (b"SCAN", b"%d" % max(place, FIRST_PLACE), b"MATCH", pattern, b"COUNT", b"%d" % limit)
             cursor, keys = checked(await ask(self._node, *words))
             found += keys
             place = int(cursor)

@@ -42,6 +42,8 @@ from redraft.slots import key_slot, may_have_tags
 CRC_BITS = 32
 PLACES = SLOT_COUNT << CRC_BITS
 """Places are numbers below this. (It is below 2**53, since some clients read a cursor as a double.)"""
+FIRST_PLACE = 1
+"""No key has a lower place. As a cursor it begins a scan in this order, whatever `scan-order` is."""
 ONE_LIST_KEYS = 1024
 """Up to here a database has one list: half a millisecond to put in order."""
 SLOTS_A_LIST = 4

@@ -19,6 +19,7 @@ from redraft.clock import Clock
 from redraft.cluster.config_group import ConfigGroup
 from redraft.commands.table import CommandTable
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, Index, NodeId
+from redraft.keyspace.key_cursors import KeyCursors
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.ownership import Ownership
 from redraft.levels import NEWEST
@@ -37,6 +38,7 @@ from redraft.node.desk import Desk
 from redraft.node.disk_watch import DiskWatch
 from redraft.node.door import Door
 from redraft.node.durability_waits import DurabilityWaits
+from redraft.node.eviction_hold import EvictionHold
 from redraft.node.evictor import Evictor
 from redraft.node.exec import Exec
 from redraft.node.flusher import Flusher, ShardStorage
@@ -246,6 +248,9 @@ def add_groups(
         add_side(group, logs[group], stored)
     if len(node.sides) > 1:
         _add_switch(node)
+    node.shard.executor.read_context.key_cursors = KeyCursors(
+        node.random, lambda: node.settings.scan_order == "key" and node.switch is None
+    )
     node.grow = grow
     node.divide = partial(_add_switch, node)
     node.desk.on_close.insert(0, partial(_leave_sides, node))
@@ -332,7 +337,18 @@ def _add_config(node: Node, config: ConfigGroup) -> None:
     node.pace = Pace(node.settings, config.raft, list(rafts.values()))
     node.liveness = Liveness(node.settings, node.clock, node.peers, {config.group: config.raft, **rafts})
     node.stopping = Stopping(node.desk, node.clock, config.raft, node.sides)
-    node.changes = ConfigChanges(config, node.peers, node.clock, node.random, node.membership.on_table_changed)
+
+    def on_table_changed() -> None:
+        node.eviction_hold.refresh()
+        node.membership.on_table_changed()
+
+    def recheck_memory() -> None:
+        for side in node.sides:
+            side.room.look()
+            side.visit()
+
+    node.changes = ConfigChanges(config, node.peers, node.clock, node.random, on_table_changed)
+    node.eviction_hold = EvictionHold(node.settings, config, node.changes, recheck_memory)
     for side in node.sides[1:]:
         share_config(side)
 

@@ -37,6 +37,7 @@ from redraft.keyspace.database import Database
 from redraft.keyspace.sizes import content_bytes
 from redraft.keyspace.uses import Frequency, KeyspaceUses
 from redraft.levels import EVICTIONS
+from redraft.node.eviction_hold import EvictionHold
 from redraft.node.pause import Pause
 from redraft.node.peers import KeyUses, Peers
 from redraft.node.room import Room
@@ -70,6 +71,7 @@ class Host(Protocol):
     shard: Shard
     peers: Peers
     room: Room
+    eviction_hold: EvictionHold
     pause: Pause
     watches: Watches
     governs: bool
@@ -135,7 +137,7 @@ class Evictor:
     def evictable_bytes(self) -> int:
         """The bytes of the keys that the policy may evict, estimated from the mean size of a key."""
         policy = self._host.settings.maxmemory_policy
-        if policy == "noeviction":
+        if policy == "noeviction" or self._host.eviction_hold.is_active:
             return 0
         if not policy.startswith("volatile"):
             return self._held_bytes()

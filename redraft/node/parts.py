@@ -29,6 +29,7 @@ from redraft.node.desk import Desk
 from redraft.node.disk_watch import DiskWatch
 from redraft.node.door import Door
 from redraft.node.durability_waits import DurabilityWaits
+from redraft.node.eviction_hold import EvictionHold
 from redraft.node.evictor import Evictor
 from redraft.node.exec import Exec
 from redraft.node.flusher import Flusher, FlushQueue
@@ -113,6 +114,7 @@ class Parts:
     # `flusher`, `durability_waits` and `watches`.
     blocking: Blocking
     clocks: Clocks
+    eviction_hold: EvictionHold
     evictor: Evictor
     flusher: Flusher
     leadership: Leadership

@@ -21,7 +21,8 @@ from zlib import crc32
 
 from redraft.commands import parse
 from redraft.ids import SLOT_COUNT
-from redraft.keyspace.key_places import CRC_BITS, PLACES
+from redraft.keyspace.key_cursors import KEY_CURSORS
+from redraft.keyspace.key_places import CRC_BITS, FIRST_PLACE, PLACES
 from redraft.node.spread import PutTogether, Share
 from redraft.resp import elements
 from redraft.resp.encoder import encode
@@ -36,14 +37,16 @@ ALL = 1
 """The view of a node that answers for all slots because its own have changed during the scan. A node that has answered
 for all slots from the beginning has the view 0."""
 VIEWS = 1 << 16
+KEY_ORDER = KEY_CURSORS.start // PLACES
+"""Not a view: it marks the cursors of key-ordered scans, which may date from before the first split."""
 
 
 def scan(slot_map: SlotMap, shards: int, shown: AbstractSet[int], argv: list[bytes]) -> tuple[list[Share], PutTogether]:
     """What is to be asked for a call of SCAN, and how that makes its answer. `shown` has the places of the shards that
     the node answers for, out of `shards` in all. Raises CommandError."""
     view, cursor = divmod(parse.cursor(argv[1]), PLACES)
-    if view >= VIEWS:
-        view = cursor = 0  # no cursor of this server: whoever uses it begins anew
+    if view >= VIEWS or view == KEY_ORDER:
+        view = cursor = 0  # not a position in slot order: the scan restarts
     owners = slot_map.owners
     if len(shown) < shards:
         now = _view(slot_map, shown)
@@ -66,7 +69,7 @@ def scan(slot_map: SlotMap, shards: int, shown: AbstractSet[int], argv: list[byt
             keys = elements.array([key for key in elements.elements(keys) if key_slot(_bytes_of(key)) < end])
         return elements.array([encode(b"%d" % (view * PLACES + number), 2) if number else LAST, keys])
 
-    return [Share(place, [argv[0], b"%d" % max(cursor, begin << CRC_BITS), *argv[2:]])], go_on
+    return [Share(place, [argv[0], b"%d" % max(cursor, begin << CRC_BITS, FIRST_PLACE), *argv[2:]])], go_on
 
 
 def _bytes_of(encoded: bytes) -> bytes:
@@ -77,4 +80,5 @@ def _bytes_of(encoded: bytes) -> bytes:
 def _view(slot_map: SlotMap, shown: AbstractSet[int]) -> int:
     """A fingerprint of the slots of some shards."""
     ranges = slot_map.ranges()
-    return ALL + 1 + crc32(repr([ranges[place] for place in sorted(shown)]).encode()) % (VIEWS - ALL - 1)
+    view = ALL + 1 + crc32(repr([ranges[place] for place in sorted(shown)]).encode()) % (VIEWS - ALL - 1)
+    return view + 1 if view == KEY_ORDER else view

@@ -153,6 +153,7 @@ class Trial:
         executor = self._executor
         executor.install_keyspace(self._earnest.keyspace)
         executor.read_context.uses = self._earnest.uses
+        executor.read_context.key_cursors = self._earnest.read_context.key_cursors
         tried = {each.item: each for each in batch.tried}
         self._undo = KeyspaceTrial(self._earnest.keyspace)
         self._seed = seed & 0xFFFFFFFF

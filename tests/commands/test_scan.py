@@ -75,7 +75,7 @@ def test_a_walk_may_be_of_one_type(either: AnyShell) -> None:
 @pytest.mark.parametrize("cursor", ["18446744073709551615", "-1", "", str(key_places.PLACES)])
 def test_a_cursor_that_no_scan_answers_starts_over(shell: Shell, cursor: str) -> None:
     shell("MSET", "a", 1, "b", 2)
-    assert shell("SCAN", cursor)[1] == sorted([b"a", b"b"], key=place_of)
+    assert shell("SCAN", cursor)[1] == [b"a", b"b"]
 
 
 @pytest.mark.parametrize("cursor", ["x", "1x", "18446744073709551616", "1.5"])
@@ -86,14 +86,14 @@ def test_what_is_no_cursor_is_refused(either: AnyShell, cursor: str) -> None:
 def test_a_cursor_can_be_used_again(shell: Shell) -> None:
     names = fill(shell, 30)
     cursor, _ = shell("SCAN", 0)
-    assert shell("SCAN", cursor)[1] == shell("SCAN", cursor)[1] == names[10:20]
+    assert shell("SCAN", cursor)[1] == shell("SCAN", cursor)[1] == sorted(names[10:20])
 
 
 def test_the_keys_around_a_cursor_may_be_deleted(shell: Shell) -> None:
     names = fill(shell, 30)
     cursor, found = shell("SCAN", 0)
     shell("DEL", *found, names[10])
-    assert shell("SCAN", cursor)[1] == names[11:20]
+    assert shell("SCAN", cursor)[1] == sorted(names[11:20])
 
 
 def test_a_walk_goes_on_in_a_database_that_was_emptied(shell: Shell) -> None:

@@ -222,6 +222,7 @@ def test_what_was_there_before_the_start_can_go() -> None:
 def test_replicas_agree_and_a_new_leader_goes_on(policy: str) -> None:
     fleet = Fleet(maxmemory=LIMIT, maxmemory_policy=policy)
     fleet.elect(1)
+    fleet.pass_time(500)  # Nothing is evicted until the config table exists.
     random = Random(1)
     for leader in (1, 2):
         clients = [fleet[node].connect() for node in (1, 2, 3)]

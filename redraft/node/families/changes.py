@@ -80,6 +80,9 @@ def changes(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(SYNTAX)
     count = options.get(b"COUNT", DEFAULT_COUNT)
     found = _read(raft, max(1, first))
+    while found and not any(each.kind is EntryKind.NORMAL and each.data for each in found):
+        first = found[-1].index + 1  # An empty reply means the end of the log, so skip batches without a change.
+        found = _read(raft, first)
     if b"BLOCK" not in options or (told := _told(found, count)):
         return _told(found, count)
     now_ns = node.clock.monotonic_ns()

@@ -271,6 +271,7 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"version", __version__.encode()),
             (b"feature-level", node.config.table.level),
             (b"clock-offset-ms", node.wall_clocks.offset_ms),
+            (b"eviction-hold", node.eviction_hold.warning.encode()),
             (b"forgotten", node.memory.status().encode()),
             (b"disk-free-percent", int(node.process.disk_free_percent())),
             (b"archive-status", node.process.archive_status().encode()),
