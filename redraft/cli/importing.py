@@ -1,10 +1,7 @@
-"""`redraft import FILE|redis://HOST[:PORT]`: bring what a Redis has saved, or has, to a node or a cluster that runs.
+"""`redraft import FILE|URL`: copy the data of a Redis or Valkey server into a running node or cluster.
 
-All is read through before anything is written: a damaged file, or one with data of modules, leaves the target
-untouched.
-
-Exit status: 0 all is there; 1 the file cannot be read; 2 the command line is wrong; 3 no node answers; 4 the target has
-refused something, which is named.
+Exit status: 0 everything selected was imported; 1 the source file is unusable; 2 the command line is wrong; 3 a server
+does not answer; 4 the import is incomplete, or the cut-over did not happen.
 """
 
 from __future__ import annotations
@@ -14,31 +11,30 @@ import os
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from urllib.parse import unquote, urlsplit
+from typing import Any
 
-from redraft.cli.client import DEFAULT_PORT, NodeClient, Reacher, Tls, add_node_options, tls_of
+from redraft.addresses import is_url, parse_endpoint
+from redraft.cli.client import NodeClient, Reacher, Tls, add_node_options, tls_of
 from redraft.cli.parser import Parser
 from redraft.cli.progress import ProgressLine, bar
 from redraft.cli.scratch import scratch
-from redraft.cli.transfer import report
-from redraft.cli.transfer.changing import Changing, marker_name
-from redraft.cli.transfer.deadlines import Deadlines
+from redraft.cli.transfer import report, source_files
+from redraft.cli.transfer.changing import marker_name
+from redraft.cli.transfer.file_import import FileImport
 from redraft.cli.transfer.live import LiveImport
-from redraft.cli.transfer.loading import KEEP, NOT_ALL, Loading, add_existing, see_that_it_fits
+from redraft.cli.transfer.loading import KEEP, NOT_ALL, REFUSE, add_existing
 from redraft.cli.transfer.saved import Saved
 from redraft.cli.transfer.selection import Selection, add_selection
-from redraft.cli.transfer.shards import Shards
+from redraft.cli.transfer.source import connect_source
 from redraft.errors import UserError
 
-SCHEMES = ("redis", "rediss")
-"""Without and with TLS."""
 SOURCE_PASSWORD = "REDRAFT_SOURCE_AUTH"
-SHOWN_CHANGES = 1000
-"""Progress is shown each time that this many changes were executed."""
+MAX_PAUSE_SECONDS = 365 * 24 * 3600
+TLS_OPTIONS = ("source_cacert", "source_cert", "source_key")
+LIVE_OPTIONS = ("cut_over", "scan", "source_user", "source_password", "spool", *TLS_OPTIONS)
 
 
-def run(words: list[str]) -> int:
-    """Run `redraft import`; the exit status. Raises UserError."""
+def _parser() -> Parser:
     parser = Parser(
         prog="redraft import", description="Bring the data of a Redis to a node or a cluster that runs.",
         examples=(
@@ -48,19 +44,23 @@ def run(words: list[str]) -> int:
     )  # fmt: skip
     parser.add_argument(
         "source", metavar="SOURCE",
-        help="a file of RDB, an append-only file, its manifest or directory; or a Redis that runs, as redis://HOST[:PORT]"
-        " or rediss://",
+        help="an RDB file; an AOF, its manifest or its directory; or a running server, as"
+        " redis[s]://[USER:PASSWORD@]HOST[:PORT][/DATABASE]",
     )  # fmt: skip
     add_node_options(parser)
     add_selection(parser)
+    parser.add_argument(
+        "--exclude", action="append", default=[], metavar="PATTERN", help="leave out keys that match; may be repeated"
+    )
+    parser.add_argument("--drop-field-ttls", action="store_true", help="accept that hash fields lose their TTLs")
     add_existing(parser)
     parser.add_argument("--dry-run", action="store_true", help="only read a file, and tell what is in it")
     parser.add_argument("--json", action="store_true", help="the report as JSON")
     live = parser.add_argument_group("a Redis that runs")
     live.add_argument(
-        "--cut-over", type=int, nargs="?", const=60, metavar="SECONDS",
-        help="once all is there, have writes to it wait for so long (60), and end: its clients go to the target then."
-        " Without that changes are followed until Ctrl-C",
+        "--cut-over", type=_pause_seconds, nargs="?", const=60, metavar="SECONDS",
+        help="once the target is complete, pause writes at the source for this long (default 60) so that clients can"
+        " switch, and exit. Without it, writes are replicated until Ctrl-C",
     )  # fmt: skip
     live.add_argument(
         "--scan", action="store_true",
@@ -76,77 +76,84 @@ def run(words: list[str]) -> int:
     live.add_argument(
         "--spool", metavar="DIR", help="for what cannot be brought at once, by default that of the system"
     )
+    return parser
+
+
+def _pause_seconds(text: str) -> int:
+    if not text.isdecimal() or not 1 <= int(text) <= MAX_PAUSE_SECONDS:
+        raise argparse.ArgumentTypeError(f"expected a number of seconds from 1 to {MAX_PAUSE_SECONDS}")
+    return int(text)
+
+
+def run(words: list[str]) -> int:
+    """Run `redraft import`, and return the exit status. Raises UserError."""
+    parser = _parser()
     options = parser.parse_args(words)
+    if not options.source:
+        parser.error("SOURCE is empty")
+    connect = _source(parser, options) if is_url(options.source) else None
+    if connect is None:
+        _reject(parser, options, LIVE_OPTIONS, "needs a running server as the source, not a file")
+    selection = Selection(options.db, options.match, options.exclude, drops_field_ttls=options.drop_field_ttls)
+    if selection.merges_databases and options.existing == REFUSE and not options.dry_run:
+        parser.error("--db merges databases whose keys may collide; choose --existing replace or keep")
     reach = Reacher(options.node_address, options.password, tls_of(parser, options))
     line = ProgressLine(tells_when_piped=True)
-    selection = Selection(options.db, options.match)
     try:
-        if "://" in options.source:
-            return _import_live(options, _source(parser, options), reach, selection, line)
-        return _import_files(options, reach, selection, line)
+        if connect is None:
+            result = _import_files(options, reach, selection, line)
+        else:
+            result = _import_live(options, connect, reach, selection, line)
+        if not options.dry_run and result.get("brought") == 0 and not result["keys"] and not result.get("executed"):
+            line.say("redraft: warning: no keys were imported; the source has none, or none is selected")
     finally:
         line.clear()
+    report.tell({"source": options.source, **result}, as_json=options.json)
+    return 0 if report.is_complete(result) else NOT_ALL
 
 
-def _import_files(options: argparse.Namespace, reach: Reacher, selection: Selection, line: ProgressLine) -> int:
-    saved = Saved(Path(options.source), selection, lambda part: line.show(f"reading through {_percent(part)}"))
+def _reject(parser: Parser, options: argparse.Namespace, names: tuple[str, ...], reason: str) -> None:
+    """Raise a usage error if one of the named options was given."""
+    for name in names:
+        if getattr(options, name):
+            parser.error(f"--{name.replace('_', '-')} {reason}")
+
+
+def _import_files(
+    options: argparse.Namespace, reach: Reacher, selection: Selection, line: ProgressLine
+) -> dict[str, Any]:
+    files = source_files.resolve(Path(options.source), lambda sentence: line.say(f"redraft: {sentence}"))
+    saved = Saved(files, selection, lambda part: line.show(f"reading through {_percent(part)}"))
     line.clear()
-    told = {"source": options.source, **report.of_saved(saved)}
-    if options.dry_run:
-        report.tell(told, as_json=options.json)
-        return 0
-    if saved.commands and options.existing == KEEP:
-        raise UserError(
-            "redraft: --existing keep is for files of RDB: these commands would change the keys that are kept"
-        )
-    see_that_it_fits(reach, options.existing, saved.databases, can_keep=not saved.commands)
-    shards = Shards(reach)
-    loading = Loading(reach, shards, options.existing, line, saved.found.keys.total(), saved.part)
-    deadlines, records = Deadlines(), saved.records()
-    if saved.commands:
-        records = ((database, deadlines.postpone_record(record)) for database, record in records)
-    with deadlines.warning_if_broken_off(line.say):
-        loading.load(records)
-        told |= report.of_loading(loading)
-        undone = 0
-        if saved.commands:
-            changing = Changing(reach, shards, selection, lambda sentence: line.say(f"redraft: {sentence}"))
-            for number, change in enumerate(saved.changes()):
-                for _, argv in change.commands:
-                    deadlines.postpone_command(argv)
-                changing.do(change)
-                if number % SHOWN_CHANGES == 0:
-                    line.show(
-                        f"executing {_percent(changing.commands / saved.commands)}, {changing.commands:,} commands"
-                    )
-            changing.finish()
-            changing.close()
-            line.show("setting times to live")
-            deadlines.restore(reach, saved.databases | changing.databases)
-            line.clear()
-            told |= report.of_changing(changing)
-            undone = changing.undone
-    report.tell(told, as_json=options.json)
-    return NOT_ALL if loading.refused or undone else 0
+    result = report.of_saved(saved)
+    return result if options.dry_run else result | FileImport(saved, reach, selection, line).run(options.existing)
 
 
-def _source(parser: argparse.ArgumentParser, options: argparse.Namespace) -> Callable[[], NodeClient]:
-    """A function that connects to the Redis that the command line names; a mistake there ends the process."""
-    if options.dry_run:
-        parser.error("--dry-run is for files")
+def _source(parser: Parser, options: argparse.Namespace) -> Callable[[], NodeClient]:
+    """A function that connects to the source. Moves the URL's database to `options.db`, and removes the credentials
+    from `options.source`. Raises UserError."""
     try:
-        url = urlsplit(options.source)
-        host, port = url.hostname or "", url.port or DEFAULT_PORT
+        endpoint = parse_endpoint(options.source)
     except ValueError as error:
-        parser.error(f"{options.source}: {error}")
-    if url.scheme not in SCHEMES or url.path not in ("", "/"):
-        parser.error("a Redis is redis://HOST[:PORT] or rediss://HOST[:PORT], and a database of it --db N")
-    address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-    options.source = f"{url.scheme}://{address}"  # as it is shown: without a password
-    tls = Tls(options.source_cacert, options.source_cert, options.source_key) if url.scheme == SCHEMES[1] else None
-    user = options.source_user or unquote(url.username or "")
-    password = options.source_password or unquote(url.password or "") or os.environ.get(SOURCE_PASSWORD, "")
-    return partial(NodeClient, address, password, tls, user=user)
+        parser.error(str(error))
+    options.source = endpoint.url
+    _reject(parser, options, ("dry_run",), "is for files")
+    if options.scan:
+        _reject(parser, options, ("cut_over",), "cannot be combined with --scan, which misses concurrent writes")
+    if not endpoint.tls:
+        _reject(parser, options, TLS_OPTIONS, "needs a rediss:// URL")
+    if not options.source_cert:
+        _reject(parser, options, ("source_key",), "needs --source-cert")
+    if endpoint.database is not None:
+        if any(number != endpoint.database for number, _ in options.db):
+            parser.error(f"the URL selects database {endpoint.database}, but --db selects another")
+        options.db = options.db or [(endpoint.database, endpoint.database)]
+    user, password = endpoint.credentials(options.source_password or os.environ.get(SOURCE_PASSWORD, ""))
+    user, password = options.source_user or user, options.source_password or password
+    if user not in ("", "default") and not password:
+        parser.error(f"the source's user needs a password; set {SOURCE_PASSWORD}")
+    tls = Tls(options.source_cacert, options.source_cert, options.source_key) if endpoint.tls else None
+    return partial(connect_source, endpoint.address, tls, user, password)
 
 
 def _import_live(
@@ -155,7 +162,7 @@ def _import_live(
     reach: Reacher,
     selection: Selection,
     line: ProgressLine,
-) -> int:
+) -> dict[str, Any]:
     if options.existing == KEEP and not options.scan:
         raise UserError(
             "redraft: --existing keep is for files of RDB and --scan: what follows would change the keys that are kept"
@@ -163,12 +170,9 @@ def _import_live(
     with scratch("import", options.spool) as directory:
         live = LiveImport(connect, reach, selection, line, directory)
         if options.scan:
-            done = live.scan(options.existing)
-        else:
-            name = marker_name(repr((options.source, options.db, options.match)).encode())
-            done = live.run(name, options.existing, options.cut_over)
-    report.tell({"source": options.source, **done}, as_json=options.json)
-    return NOT_ALL if done["refused"] or done.get("undone") else 0
+            return live.scan(options.existing)
+        name = marker_name(repr((options.source, options.db, options.match, *options.exclude)).encode())
+        return live.run(name, options.existing, options.cut_over)
 
 
 def _percent(part: float) -> str:

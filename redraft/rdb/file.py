@@ -27,6 +27,7 @@ from redraft.rdb.errors import PayloadError
 from redraft.rdb.extent import EXTENTS, MEMBERS
 from redraft.rdb.parts import read_parts
 from redraft.rdb.reader import Reader
+from redraft.rdb.skipping import KEY_METADATA, SKIPPABLE, skip_key_metadata, skip_module_data
 from redraft.rdb.stream import TIME_BYTES
 
 MAGIC = b"REDIS"
@@ -92,7 +93,21 @@ class LargeKey:
     parts: Iterator[Content]
 
 
-Record = Database | Note | Library | Key | LargeKey
+class UnsupportedKey(NamedTuple):
+    """A key of a type that redraft lacks. Its value was skipped."""
+
+    name: bytes
+    deadline_ms: int | None
+    type_name: str
+
+
+class ModuleMetadata(NamedTuple):
+    """Module data outside any key, such as index definitions. It was skipped."""
+
+    type_name: str
+
+
+Record = Database | Note | Library | Key | LargeKey | UnsupportedKey | ModuleMetadata
 
 
 class FileReader(Reader):
@@ -128,10 +143,6 @@ class FileReader(Reader):
     def offset(self) -> int:
         """How many bytes were read."""
         return self._before + self._at
-
-    def rest(self) -> bytes:
-        """The bytes after the end of the RDB data that were already read from the file."""
-        return self._data[self._at :]
 
     def take(self, count: int) -> bytes:
         """The next `count` bytes."""
@@ -181,6 +192,10 @@ class FileReader(Reader):
                     yield key
                     if isinstance(key, LargeKey):
                         self._pass_over(kind, key.parts)
+                elif kind in SKIPPABLE:
+                    yield UnsupportedKey(self.string(), deadline_ms, SKIPPABLE[kind](self))
+                elif kind == MODULE:
+                    yield ModuleMetadata(skip_module_data(self))
                 elif kind == DATABASE:
                     yield Database(self.length())
                 elif kind == NOTE:
@@ -237,6 +252,8 @@ class FileReader(Reader):
                 self.length()
             elif kind == FREQUENCY:
                 self.byte()
+            elif kind == KEY_METADATA and self._extents is _EXTENTS_OF_REDIS:  # Valkey uses the opcode otherwise
+                skip_key_metadata(self)
             else:
                 return kind, deadline_ms
 
@@ -312,8 +329,8 @@ _KINDS = [bytes((kind,)) for kind in range(256)]
 
 def _refusal(kind: int) -> str:
     """Why a record is not read."""
-    if kind in (MODULE, *types.MODULES):
-        return "this is data of a module, and redraft has no modules"
+    if kind == types.MODULE:
+        return "this module value has an obsolete format that cannot be skipped"
     if kind == LIBRARY_OF_CANDIDATE:
         return "these are functions as only a release candidate of Redis 7.0 wrote them"
     return f"a record is of the unknown kind {kind}"

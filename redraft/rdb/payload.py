@@ -40,11 +40,11 @@ def seal(body: bytes) -> bytes:
     return body + crc64(body).to_bytes(8, "little")
 
 
-def unseal(payload: bytes) -> bytes:
-    """What is under the seal. Raises SealError."""
+def unseal(payload: bytes, *, any_version: bool = False) -> bytes:
+    """What is under the seal. `any_version` accepts payloads of newer servers. Raises SealError."""
     if len(payload) < SEAL_BYTES:
         raise SealError("a payload is shorter than its seal")
-    if int.from_bytes(payload[-SEAL_BYTES:-8], "little") > VERSION:
+    if not any_version and int.from_bytes(payload[-SEAL_BYTES:-8], "little") > VERSION:
         raise SealError("a payload is of a version to come")
     if crc64(payload[:-8]) != int.from_bytes(payload[-8:], "little"):
         raise SealError("a payload's checksum is wrong")

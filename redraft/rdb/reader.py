@@ -34,6 +34,10 @@ class Reader:
         """Whether nothing is left."""
         return self._at >= len(self._data)
 
+    def rest(self) -> bytes:
+        """The buffered bytes that have not been consumed. The position does not change."""
+        return self._data[self._at :]
+
     def take(self, count: int) -> bytes:
         """The next `count` bytes."""
         at = self._at

@@ -30,8 +30,11 @@ HASH_LISTPACK_WITH_TIMES = 25
 STREAM_LISTPACKS_4 = 26
 STREAM_LISTPACKS_5 = 27
 
-MODULES = (6, 7)
-"""Values of modules, which cannot be read without the module."""
+MODULE = 6
+"""A module's value from a release candidate of Redis 4.0. Only the module can find its end."""
+MODULE_2 = 7
+ARRAY = 28
+
 FIRST_NAMED_SCORE = 253
 """From here on the length of a score stands for a score: not a number, infinity, its negative."""
 

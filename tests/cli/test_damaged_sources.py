@@ -15,6 +15,7 @@ from redraft.rdb.encode import encode
 from redraft.shard.entry import pack
 from support.command_line import redraft
 from support.payloads import contents
+from support.processes import free_port
 from support.tries import tries
 
 examples = settings(
@@ -76,11 +77,12 @@ def test_what_is_no_source_is_said_so(tmp_path: Path, name: str, text: str | Non
 
 
 def test_what_a_url_cannot_say_is_a_mistake_on_the_command_line() -> None:
-    for source in ("http://127.0.0.1:1", "redis://127.0.0.1:x", "redis://127.0.0.1:1/3", "redis://[::1"):
-        assert redraft("import", source)[0] == 2
-    for words in (("redis://127.0.0.1:1", "--dry-run"), ("a.rdb", "--db", "x")):
-        assert redraft("import", *words)[0] == 2
-    status, said = redraft("import", "redis://127.0.0.1:1")
+    unused = f"127.0.0.1:{free_port()}"
+    for source in (f"http://{unused}", "redis://127.0.0.1:x", f"redis://{unused}/x", f"redis://[{unused}"):
+        assert redraft("import", source, "-a", unused)[0] == 2
+    for words in ((f"redis://{unused}", "--dry-run"), ("a.rdb", "--db", "x")):
+        assert redraft("import", *words, "-a", unused)[0] == 2
+    status, said = redraft("import", f"redis://{unused}", "-a", unused)
     assert (status, said.startswith("redraft: no node answers at 127.0.0.1")) == (3, True)
 
 

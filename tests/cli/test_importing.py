@@ -68,7 +68,8 @@ def test_an_import_that_ends_early_says_that_its_keys_do_not_expire(
             raise ending
 
         monkeypatch.setattr("redraft.cli.transfer.changing.Changing.close", end)
-        status, said = redraft("import", path, "-a", node.address, "--existing", "replace")
+        node("FLUSHALL")
+        status, said = redraft("import", path, "-a", node.address)
         assert node("PEXPIRETIME", "session") > FUTURE_MS
         assert status == expected
         assert "some keys will never expire: empty the target" in said

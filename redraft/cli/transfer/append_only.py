@@ -1,19 +1,12 @@
 """Append-only files: the commands that a Redis has executed, since its beginning or since the file of RDB before them.
 
-Since Redis 7.0 there are several, and a manifest that tells their order (Redis: aof.c):
-
-```
-file appendonly.aof.1.base.rdb seq 1 type b
-file appendonly.aof.1.incr.aof seq 1 type i
-```
-
 A Redis that dies leaves a last command that is not whole, or a transaction without its end. As Redis does, what comes
 after the last whole change is left out then, in the last file; anywhere else it is damage.
 """
 
 from __future__ import annotations
 
-import shlex
+import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -23,35 +16,7 @@ from redraft.rdb.file import HEADER_BYTES, VERSIONS
 
 LOOK_CHANGES = 5000
 """Progress is reported each time that this many changes were read."""
-HISTORY = "h"
-"""The type, in a manifest, of an old file that Redis is about to delete."""
-
-
-def files_of(path: Path) -> list[Path]:
-    """The files that make up what a path names: a file, a manifest, or the directory of either. Raises UserError."""
-    if path.is_dir():
-        manifests = [*path.glob("*.manifest")] or [*path.glob("*/*.manifest")]
-        inside = sorted(manifests or [*path.glob("*.rdb"), *path.glob("*.aof")])
-        if not inside:
-            raise UserError(f"redraft: {path}: no file of a Redis is there")
-        if len(inside) > 1:
-            names = ", ".join(str(each.relative_to(path)) for each in inside)
-            raise UserError(f"redraft: {path} has several sources, {names}: name the one to import")
-        path = inside[0]
-    if path.suffix != ".manifest":
-        return [path]
-    files = []
-    try:
-        for line in path.read_text(errors="surrogateescape").splitlines():
-            words = shlex.split(line, comments=True)
-            told = dict(zip(words[::2], words[1::2], strict=False))
-            if words and told.get("type") != HISTORY:
-                files.append(path.parent / told["file"])
-    except (OSError, ValueError, KeyError) as error:
-        raise UserError(f"redraft: {path}: this is no manifest of append-only files: {error}") from error
-    if not files:
-        raise UserError(f"redraft: {path}: the manifest names no file")
-    return files
+_COMMAND_START = re.compile(rb"\r\n\*\d+\r\n\$\d+\r\n[A-Za-z]+\r\n")
 
 
 def begins_with_rdb(path: Path) -> bool:
@@ -103,6 +68,11 @@ class AppendOnlyFile:
             raise UserError(f"redraft: {self.path}: {error.strerror}") from error
         except BadStreamError as error:
             raise UserError(f"redraft: {self.path}: {error}") from error
+        if _COMMAND_START.search(stream.incomplete):
+            raise UserError(
+                f"redraft: {self.path}: at byte {stream.offset}: other commands follow an incomplete one, so the file"
+                " is corrupt; redis-check-aof --fix truncates it there"
+            )
         if (stream.left or changes.is_inside) and not self._is_last:
             raise UserError(
                 f"redraft: {self.path}: at byte {stream.offset}: the file ends early, and is not the last one"

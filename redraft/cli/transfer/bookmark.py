@@ -27,10 +27,13 @@ class Place(NamedTuple):
     offset: int
     database: int
     """The database that is selected at this place."""
+    failures: int = 0
+    """How many keys and commands before this place were not imported."""
 
     def encode(self, shards: Shards) -> bytes:
         """Encode the place as the value of a marker key."""
-        return b"%b %d %d %d" % (self.id, self.offset, self.database, shards.layout)
+        encoded = b"%b %d %d %d" % (self.id, self.offset, self.database, shards.layout)
+        return b"%b %d" % (encoded, self.failures) if self.failures else encoded
 
 
 def find(shards: Shards, name: bytes) -> list[Place]:
@@ -38,14 +41,14 @@ def find(shards: Shards, name: bytes) -> list[Place]:
     places = []
     found = _read(shards, name)
     for each in found if any(found) else ():
-        _, *words = (each or b"").split()
-        if len(words) != len(Place._fields) + 1 or int(words[-1]) != shards.layout:
+        words = (each or b"").split()[1:]
+        if words[3:4] != [b"%d" % shards.layout]:
             raise UserError(
                 "redraft: an earlier import cannot go on, since the target's slots have moved: empty the target, and"
                 " begin anew",
                 exit_code=4,
             )
-        places.append(Place(words[0], int(words[1]), int(words[2])))
+        places.append(Place(words[0], int(words[1]), int(words[2]), *map(int, words[4:5])))
     return places
 
 

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from redraft.cli.client import NO_ANSWER, NodeClient, RefusedError
+from redraft.cli.transfer.deadlines import keeps_key_alive
 from redraft.cli.transfer.lane import AGAIN, HOPELESS, is_passing
 from redraft.cli.transfer.target import PATIENCE_SECONDS, PAUSE_SECONDS
 from redraft.errors import UserError
@@ -56,7 +57,10 @@ class ChangeLane:
     def add(self, commands: list[Command], place: bytes) -> None:
         """Add commands that are executed atomically; `place` is their end in the source. Raises UserError when no node
         is reached any more."""
-        self._next += commands
+        for command in commands:
+            if command[1][0].upper() == b"SWAPDB":  # it would leave the marker behind in another database
+                self._next.append((0, [b"DEL", self._marker]))
+            self._next.append(command)
         self._place = place
         self._next_bytes += sum(len(word) for _, argv in commands for word in argv)
         if len(self._next) >= BATCH_COMMANDS or self._next_bytes >= BATCH_BYTES:
@@ -179,8 +183,11 @@ class ChangeLane:
             raise UserError(f"redraft: the target refuses a transaction: {done}", exit_code=4)
         for owner, reply in zip(owners, queued if refused else done, strict=True):
             if isinstance(reply, ErrorReply):
-                assert owner is not None, reply
+                if owner is None:
+                    raise UserError(f"redraft: the target refuses a transaction: {reply}", exit_code=4)
                 self._on_refused(owner, str(reply))
+            elif reply == 0 and self._place and owner is not None and keeps_key_alive(owner):
+                self._on_refused(owner, "the key expired at the target, or was deleted there, before this arrived")
         if not refused:
             self._sent = []
             return True

@@ -8,15 +8,17 @@ cannot be done, and is named in the report, as are commands that redraft does no
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from hashlib import sha256
 
 from redraft.cli.client import Reacher, RefusedError
 from redraft.cli.transfer.change_lane import ChangeLane, Command
 from redraft.cli.transfer.command_stream import Change
+from redraft.cli.transfer.deadlines import Deadlines
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards, see_database
+from redraft.cli.transfer.translation import FIELD_EXPIRY, translate_change
 from redraft.commands.table import TABLE
 from redraft.errors import CommandError
 from redraft.node.families import all as _declared  # noqa: F401  (fills the table)
@@ -25,11 +27,11 @@ from redraft.resp.quoting import quoted
 NAMED = 10
 """How many failed commands are quoted in the report."""
 SHOWN_WORDS = 3
-LOAD_WORDS = 3
-"""The number of words in FUNCTION LOAD without REPLACE."""
 
-NOT_DATA = frozenset((b"PUBLISH", b"SPUBLISH", b"PING", b"REPLCONF"))
-"""Commands in a source's stream that change no data."""
+FIELD_TTLS = "hash fields cannot have TTLs; --drop-field-ttls imports them without"
+KEYLESS_UNSUPPORTED = (b"CLUSTER", b"SFLUSH", b"TRIMSLOTS", b"FUNCTION")
+MULTI_KEY_UNSUPPORTED = (b"JSON.MSET", b"TS.MADD")
+"""Every third argument of these is a key. Other unsupported commands write to their first argument."""
 KEY_BY_KEY = {b"DEL": 1, b"UNLINK": 1, b"MSET": 2}
 """Commands that can be split into one command for each key, and how many arguments belong to a key."""
 
@@ -49,6 +51,19 @@ def _database_positions(argv: list[bytes]) -> list[int]:
     return [at for at in found if argv[at].isdigit()]
 
 
+def written_keys(database: int, argv: list[bytes]) -> list[tuple[int, bytes]]:
+    """The keys that a supported command may create, each with its database. Its inputs were created earlier."""
+    try:
+        keys = [argv[at] for at in TABLE.lookup(argv).key_positions(argv)]
+    except CommandError:
+        return []
+    if positions := _database_positions(argv):
+        return [(int(argv[positions[-1]]), keys[-1])]
+    if argv[0].upper().endswith((b"STORE", b"BITOP", b"PFMERGE")):
+        keys = [argv[2 if argv[0].upper() == b"BITOP" else 1]]
+    return [(database, key) for key in keys]
+
+
 class Changing:
     """Does changes at a target."""
 
@@ -60,9 +75,15 @@ class Changing:
         tell: Callable[[str], None],
         name: bytes = b"",
         done: Sequence[int] = (),
+        *,
+        deadlines: Deadlines | None = None,
+        protected: Collection[int] = (),
     ) -> None:
         """`name` is that of the markers, by default a random one. `done` has, for each shard, the offset up to which an
-        earlier attempt has executed the changes. Raises UserError."""
+        earlier attempt has executed the changes. `protected` are the target's databases that have keys from
+        elsewhere, and must not be flushed or swapped. Raises UserError."""
+        self._deadlines = deadlines
+        self._protected = protected
         self._reach = reach
         self._shards = shards
         self._selection = selection
@@ -91,20 +112,22 @@ class Changing:
         Raises UserError."""
         found: dict[int, list[Command]] = {}
         concerns_all = False
-        for database, argv in change.commands:
+        for database, argv in translate_change(change):
             here = self._selection.database(database)
             name = argv[0].upper()
-            if name in NOT_DATA:
-                continue
-            if name == b"FUNCTION" and len(argv) == LOAD_WORDS and argv[1].upper() == b"LOAD":
-                argv.insert(2, b"REPLACE")  # the target may have it from an earlier attempt
+            if self._deadlines is not None:
+                self._deadlines.postpone_command(argv)
             if here is not None and here not in self.databases:
                 self._see_that_there_is(here)
             try:
                 declared = TABLE.lookup(argv)
                 positions = declared.key_positions(argv)
             except CommandError as error:
-                self._on_refused(argv, error.text)
+                if here is not None:
+                    self._on_unsupported(argv, error.text)
+                continue
+            if not positions and self._affects_protected(argv, here):
+                self._on_refused(argv, "it would affect keys that the target had before the import")
                 continue
             if not self._map_databases(argv, here):
                 continue
@@ -126,6 +149,27 @@ class Changing:
         self._hand_over(found, change.end)
         if concerns_all and place:
             self.note(place, change.end)
+
+    def _on_unsupported(self, argv: list[bytes], text: str) -> None:
+        """Report a command that redraft lacks, unless the selection leaves out what it writes."""
+        name = argv[0].upper()
+        keys = argv[1::3] if name in MULTI_KEY_UNSUPPORTED else [] if name in KEYLESS_UNSUPPORTED else argv[1:2]
+        if keys and self._matches is not None and not any(map(self._matches, keys)):
+            return
+        if name != FIELD_EXPIRY:
+            self._on_refused(argv, text)
+        elif not self._selection.drops_field_ttls:
+            self._on_refused(argv, FIELD_TTLS)
+
+    def _affects_protected(self, argv: list[bytes], here: int | None) -> bool:
+        match argv[0].upper():
+            case b"FLUSHALL":
+                return any(database in self._protected for database in self._selection.places() or self._protected)
+            case b"FLUSHDB":
+                return here in self._protected
+            case b"SWAPDB":
+                return any(word.isdigit() and int(word) in self._protected for word in argv[1:])
+        return False
 
     def _map_databases(self, argv: list[bytes], here: int | None) -> bool:
         """Put the target's numbers in place of the databases that a command names; return whether it can be done.
@@ -188,7 +232,11 @@ class Changing:
         calls: list[tuple[int, list[bytes]]] = []
         if (name == b"FLUSHALL" and self._selection.is_whole) or name in (b"FUNCTION", b"SCRIPT"):
             calls = [(0, argv)]
-        elif name in (b"FLUSHALL", b"FLUSHDB") and self._matches is None:
+        elif (
+            name in (b"FLUSHALL", b"FLUSHDB")
+            and self._matches is None
+            and (name == b"FLUSHALL" or not self._selection.merges_databases)
+        ):
             places = self._selection.places() if name == b"FLUSHALL" else [here]
             calls = [(place, [b"FLUSHDB"]) for place in places if place is not None]
         elif name != b"FLUSHDB" or here is not None:

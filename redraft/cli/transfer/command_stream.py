@@ -51,25 +51,26 @@ class CommandStream:
         self._read = read
         self.offset = offset
         """The byte behind the last whole command."""
-        self._begun = b""
+        self.incomplete = b""
+        """Once everything has been read: the bytes after the last complete command."""
 
     @property
     def left(self) -> int:
         """Once all was read: how many bytes of a command that is not whole are at the end."""
-        return len(self._begun)
+        return len(self.incomplete)
 
     def commands(self) -> Iterator[list[bytes]]:
         """All whole commands; where there may be more to read later, this is called again. Raises BadStreamError."""
-        data, at = self._begun, 0
+        data, at = self.incomplete, 0
         while True:
             try:
                 argv, end = self._command(data, at)
             except _MoreError as missing:
-                self._begun = data[at:]
+                self.incomplete = data[at:]
                 more = self._read(max(CHUNK_BYTES, missing.count))
                 if not more:
                     return
-                data, at = self._begun + more, 0
+                data, at = self.incomplete + more, 0
                 continue
             self.offset += end - at
             at = end
@@ -91,6 +92,8 @@ class CommandStream:
             end = at + size
             if end + 2 > len(data):
                 raise _MoreError(end + 2 - len(data))
+            if not data.startswith(b"\r\n", end):
+                raise BadStreamError(f"at byte {self.offset}: an argument does not have its declared length")
             argv.append(data[at:end])
             at = end + 2
         return argv, at

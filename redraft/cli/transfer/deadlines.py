@@ -1,21 +1,22 @@
-"""Deadlines that are postponed while the commands of an append-only file are executed.
+"""Keeps keys from expiring at the target while an import is behind its source.
 
-A file may say `SET session 1 PXAT <yesterday>` and then `PEXPIREAT session <tomorrow>`. Executed as they stand, the
-first command sets a key that is gone at once, and the second finds nothing. Redis lets no key expire while it loads
-its files (expire.c, checkAlreadyExpired); a target that runs cannot be told to do so.
+A log may say `SET session 1 PXAT <yesterday>` and then `PEXPIREAT session <tomorrow>`. Applied as they stand, the first
+command sets a key that expires at once, and the second finds nothing. Redis suspends expiry while it loads an AOF or
+acts as a replica; a running target cannot.
 
-So the import adds `POSTPONED_MS` to each deadline. The target's own commands then carry that deadline along or remove
-it, as RENAME and SET do. At the end `restore` scans the databases and subtracts it again, which deletes the keys whose
-time is over.
+So the import adds a large offset to each deadline. The target's commands carry that deadline along or remove it, as
+RENAME and SET do. `restore` subtracts the offset again, which deletes the expired keys. That needs a scan of all keys,
+so a live import first calls `restore_distant`, and leaves only the keys that expire soon for the write pause.
 """
 
 from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from typing import Any
+from zlib import crc32
 
 from redraft.cli.client import NodeClient, Reacher, RefusedError
 from redraft.cli.transfer.lane import is_passing
@@ -31,15 +32,39 @@ POSTPONED_MS = 7 << 48
 FAR_MS = 1 << 42
 """The year 2109. Later deadlines need no postponing."""
 KEYS_AT_ONCE = 1000
-UNITS_MS = {b"PEXPIREAT": 1, b"EXPIREAT": 1000, b"PXAT": 1, b"EXAT": 1000}
-"""The commands, and the options of SET, that name a deadline, and the unit of each."""
+OFFSETS = 1 << 18
+"""Imports use different offsets, so that concurrent ones do not restore each other's keys."""
+
+
+def keeps_key_alive(argv: list[bytes]) -> bool:
+    """Whether a translated command removes a key's deadline or sets one in the future."""
+    match [argv[0].upper(), *argv[1:]]:
+        case [b"PEXPIREAT", _, word]:
+            deadline_ms = int(word)
+            return (deadline_ms % FAR_MS if deadline_ms >= POSTPONED_MS else deadline_ms) > time.time() * 1000
+        case [b"PERSIST", _]:
+            return True
+    return False
 
 
 class Deadlines:
     """Postpones the deadlines of one import, and restores them."""
 
-    def __init__(self) -> None:
-        self._has_postponed = False
+    def __init__(self, name: bytes = b"", *, is_resumed: bool = False) -> None:
+        """`name` identifies the import. One that `is_resumed` may have left postponed deadlines at the target."""
+        self._offset_ms = POSTPONED_MS + crc32(name) % OFFSETS * FAR_MS
+        self._has_postponed = is_resumed
+        self._horizon_ms = FAR_MS
+        """Only deadlines before this time are postponed."""
+        self._earliest_ms = FAR_MS
+        """The earliest deadline that the target enforces."""
+        self._candidates: set[bytes] | None = None
+        """After `restore_distant`, the keys that may still have postponed deadlines."""
+
+    @property
+    def may_have_expired(self) -> bool:
+        """Whether a deadline that was not postponed has passed."""
+        return self._earliest_ms <= time.time() * 1000
 
     @contextmanager
     def warning_if_broken_off(self, say: Callable[[str], None]) -> Iterator[None]:
@@ -51,63 +76,113 @@ class Deadlines:
                 say("redraft: the import ends early, and some keys will never expire: empty the target, and begin anew")
             raise
 
-    def _postponed(self, deadline_ms: int) -> int:
-        if deadline_ms >= FAR_MS:
+    def _postponed(self, key: bytes, deadline_ms: int) -> int:
+        if max(0, deadline_ms) >= self._horizon_ms:
+            self._earliest_ms = min(self._earliest_ms, deadline_ms)
             return deadline_ms
         self._has_postponed = True
-        return POSTPONED_MS + max(0, deadline_ms)
+        if self._candidates is not None:
+            self._candidates.add(key)
+        return self._offset_ms + max(0, deadline_ms)
 
     def postpone_record(self, record: Key | LargeKey | Library) -> Key | LargeKey | Library:
         """Return a record of an RDB file with its deadline postponed."""
         if isinstance(record, Library) or record.deadline_ms is None:
             return record
-        later = self._postponed(record.deadline_ms)
+        later = self._postponed(record.name, record.deadline_ms)
         return record._replace(deadline_ms=later) if isinstance(record, Key) else replace(record, deadline_ms=later)
 
     def postpone_command(self, argv: list[bytes]) -> None:
-        """Change a command in place, if it sets a deadline in one of the forms that Redis logs."""
-        match [argv[0].upper(), *argv[1:]]:
-            case [b"PEXPIREAT" | b"EXPIREAT" as name, key, word, *_] if (number := parse_int64(word)) is not None:
-                # A condition (NX, GT, …) was met, or Redis would not have logged the command.
-                argv[:] = b"PEXPIREAT", key, b"%d" % self._postponed(number * UNITS_MS[name])
-            case [b"SET", _, _, *options]:
-                for at in range(3, len(options) + 2):
-                    unit = UNITS_MS.get(argv[at].upper())
-                    if unit and (number := parse_int64(argv[at + 1])) is not None:
-                        argv[at : at + 2] = b"PXAT", b"%d" % self._postponed(number * unit)
-            case [b"RESTORE" | b"RESTORE-ASKING", _, word, _, *options] if b"ABSTTL" in map(bytes.upper, options):
-                if number := parse_int64(word):  # 0 is no deadline
-                    argv[2] = b"%d" % self._postponed(number)
+        """Change a command in place, if it sets a deadline in one of the forms that `translate` produces."""
+        match argv:
+            case [b"PEXPIREAT", key, word] | [b"SET", key, _, b"PXAT", word]:
+                if (number := parse_int64(word)) is not None:
+                    argv[-1] = b"%d" % self._postponed(key, number)
+            case [b"RESTORE", key, word, _, b"ABSTTL", *_] if number := parse_int64(word):  # 0 is no deadline
+                argv[2] = b"%d" % self._postponed(key, number)
+            case [name, key, destination, *_] if self._candidates and key in self._candidates:
+                if name.upper() in (b"RENAME", b"RENAMENX", b"COPY"):
+                    self._candidates.add(destination)
 
-    def restore(self, reach: Reacher, databases: Iterable[int]) -> None:
-        """Give the keys of the target's databases their true deadlines. Raises UserError."""
+    def restore_distant(
+        self, reach: Reacher, databases: Iterable[int], horizon_ms: int, tick: Callable[[], None]
+    ) -> None:
+        """Restore the deadlines from `horizon_ms` on, and stop postponing such deadlines. `tick` is called after each
+        batch. Raises UserError."""
+        self._horizon_ms = horizon_ms
+        remaining: set[bytes] = set()
         for database in sorted(databases) if self._has_postponed else ():
-            _restore_database(reach, database)
+            with closing(_Database(reach, database)) as target:
+                for keys in target.scan():
+                    remaining.update(self._restore_keys(target, keys))
+                    tick()
+        self._candidates = remaining
+
+    def restore(self, reach: Reacher, databases: Iterable[int], tick: Callable[[], None] = lambda: None) -> None:
+        """Restore all deadlines, and stop postponing. Raises UserError."""
+        if self._candidates is None:
+            self.restore_distant(reach, databases, 0, tick)
+        self._horizon_ms = 0
+        keys = sorted(self._candidates or ())
+        for database in sorted(databases):  # in each, since MOVE and SWAPDB are not tracked
+            with closing(_Database(reach, database)) as target:
+                for at in range(0, len(keys), KEYS_AT_ONCE):
+                    self._restore_keys(target, keys[at : at + KEYS_AT_ONCE])
+                    tick()
+        self._has_postponed, self._candidates = False, set()
+
+    def _restore_keys(self, target: _Database, keys: list[bytes]) -> list[bytes]:
+        """Restore the deadlines beyond the horizon, and return the keys that stay postponed."""
+        remaining: list[bytes] = []
+        updates: list[tuple[bytes, ...]] = []
+        for key, stored_ms in zip(keys, target.execute([(b"PEXPIRETIME", key) for key in keys]), strict=True):
+            deadline_ms = stored_ms - self._offset_ms
+            if self._horizon_ms <= deadline_ms < FAR_MS:
+                self._earliest_ms = min(self._earliest_ms, deadline_ms)
+                updates.append((b"PEXPIREAT", key, b"%d" % deadline_ms))
+            elif 0 <= deadline_ms < FAR_MS:
+                remaining.append(key)
+        target.execute(updates)
+        return remaining
 
 
-def _restore_database(reach: Reacher, database: int) -> None:
-    """Scan one database. Where a node is lost, another one goes on at the same cursor. Raises UserError."""
-    cursor, advanced_at = b"0", time.monotonic()
-    while True:
-        try:
-            with reach() as node:
-                node("SELECT", str(database))
-                while (cursor := _restore_some(node, cursor)) != b"0":
-                    advanced_at = time.monotonic()
+class _Database:
+    """Executes idempotent commands in one database of the target, and retries them if a node is lost."""
+
+    def __init__(self, reach: Reacher, number: int) -> None:
+        self._reach = reach
+        self._number = number
+        self._node: NodeClient | None = None
+
+    def execute(self, commands: list[tuple[bytes, ...]]) -> list[Any]:
+        """The replies to a pipeline. Raises UserError."""
+        began = time.monotonic()
+        while True:
+            try:
+                if self._node is None:
+                    self._node = self._reach()
+                    self._node("SELECT", str(self._number))
+                return _pipelined(self._node, commands)
+            except UserError as error:
+                self.close()
+                if not is_passing(error) or time.monotonic() - began > PATIENCE_SECONDS:
+                    raise
+                time.sleep(PAUSE_SECONDS)
+
+    def scan(self) -> Iterator[list[bytes]]:
+        """All keys, in batches. Raises UserError."""
+        cursor = b"0"
+        while True:
+            ((cursor, keys),) = self.execute([(b"SCAN", cursor, b"COUNT", b"%d" % KEYS_AT_ONCE)])
+            yield keys
+            if cursor == b"0":
                 return
-        except UserError as error:
-            if not is_passing(error) or time.monotonic() - advanced_at > PATIENCE_SECONDS:
-                raise
-            time.sleep(PAUSE_SECONDS)
 
-
-def _restore_some(node: NodeClient, cursor: bytes) -> bytes:
-    """Restore the deadlines of the keys at a cursor of SCAN, and return the next cursor. Raises UserError."""
-    following, names = node("SCAN", cursor, "COUNT", str(KEYS_AT_ONCE))
-    deadlines = _pipelined(node, [(b"PEXPIRETIME", name) for name in names])
-    true = {name: deadline_ms - POSTPONED_MS for name, deadline_ms in zip(names, deadlines, strict=True)}
-    _pipelined(node, [(b"PEXPIREAT", name, b"%d" % each) for name, each in true.items() if 0 <= each < FAR_MS])
-    return bytes(following)
+    def close(self) -> None:
+        """Close the connection."""
+        if self._node is not None:
+            self._node.close()
+            self._node = None
 
 
 def _pipelined(node: NodeClient, commands: list[tuple[bytes, ...]]) -> list[Any]:

@@ -5,33 +5,52 @@ from __future__ import annotations
 import signal
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from redraft.cli.client import NodeClient, Reacher, RefusedError
+from redraft.cli.client import NodeClient, Reacher
 from redraft.cli.progress import ProgressLine, bar
 from redraft.cli.slot_moves import size
 from redraft.cli.transfer import bookmark, report
 from redraft.cli.transfer.bookmark import Place
-from redraft.cli.transfer.changing import Changing
-from redraft.cli.transfer.command_stream import Changes, CommandStream
+from redraft.cli.transfer.changing import FIELD_TTLS, Changing
 from redraft.cli.transfer.copy_end import CopyEnd
-from redraft.cli.transfer.loading import KEEP, REPLACE, Loading, keys_in, see_that_it_fits
+from redraft.cli.transfer.cut_over import CutOverError, WritePause
+from redraft.cli.transfer.deadlines import Deadlines
+from redraft.cli.transfer.loading import KEEP, REFUSE, REPLACE, Loading, keys_in, see_that_it_fits
 from redraft.cli.transfer.rdb_source import Found
+from redraft.cli.transfer.replay import Replay
 from redraft.cli.transfer.replica_link import MissedError, ReplicaLink
 from redraft.cli.transfer.saved import Saved
 from redraft.cli.transfer.scanned import Scanned
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards
+from redraft.cli.transfer.source import Source
+from redraft.cli.transfer.target_checks import EVICTED, EvictionWatch, occupied_databases
 from redraft.errors import UserError
 
 SHOW_SECONDS = 0.5
-NEAR_BYTES = 1 << 20
-"""The source's clients are held back when no more than this is left to be done."""
-KEYSPACE = "db"
-"""The prefix of the fields of INFO keyspace, as in `db0`."""
+HORIZON_MS = 120_000
+HORIZON_MS_PER_KEY = 0.5
+"""Together, a generous estimate of the time to scan the target and catch up again; see `Deadlines.restore_distant`."""
+CONFIRMATIONS = 3
+"""A cut-over fails if writes get through the pause this many times."""
+
+
+@dataclass(frozen=True)
+class _Replication:
+    """The state of an import after its snapshot."""
+
+    shards: Shards
+    changing: Changing
+    replay: Replay
+    deadlines: Deadlines
+    evictions: EvictionWatch
+    snapshot: Found | None
+    """None if the import was resumed."""
 
 
 class LiveImport:
@@ -47,7 +66,7 @@ class LiveImport:
     ) -> None:
         """`connect` reaches the source; `directory` holds its copy and its changes until they are written. Raises
         UserError."""
-        self._connect = connect
+        self._source = Source(connect)
         self._reach = reach
         self._selection = selection
         self._line = line
@@ -63,61 +82,76 @@ class LiveImport:
 
         `name` is that of the markers. If an import of that name was ended while it followed changes, this one resumes
         it."""
+        self._source.check(self._say)
+        pause = None if pause_seconds is None else WritePause(self._source, pause_seconds)
+        if pause is not None:
+            pause.check()
         shards = Shards(self._reach)
+        evictions = EvictionWatch(shards)
         done = bookmark.find(shards, name)
-        changing = Changing(
-            self._reach, shards, self._selection, self._say, name=name, done=[place.offset for place in done]
-        )
+        deadlines = Deadlines(name, is_resumed=bool(done))
         if done:
-            place = min(done, key=lambda each: each.offset)
-            self._link.go_on(place)
+            start = min(done, key=lambda each: each.offset)._replace(failures=max(each.failures for each in done))
+            self._link.go_on(start)
         else:
             see_that_it_fits(self._reach, existing, self._databases(), can_keep=False)
+        protected = occupied = occupied_databases(self._reach)
+        if done and existing == REFUSE:  # the import's own databases were empty when it began; 0 has its markers
+            protected = occupied - self._databases() - {0}
+        changing = Changing(
+            self._reach, shards, self._selection, self._say, name, [place.offset for place in done],
+            deadlines=deadlines, protected=protected,
+        )  # fmt: skip
         self._link.start()
         try:
             if done:
-                told = report.of_found(Found()) | {"refused": 0}
                 bookmark.see_that_it_has_ended(shards, name)
-                self._say("it goes on where it has ended; to begin anew, empty the target first")
-            else:
-                told = self._load(shards, existing)
-                place = Place(self._link.id, self._link.began_at, 0)
-                changing.note(place.encode(shards), place.offset)
-            with self._ends_when_asked():
-                self._follow(changing, shards, place, pause_seconds)
-            changing.close()
-        except MissedError:
-            changing.close()  # there is nothing to go on with
-            raise
+                self._say("resuming the earlier import; to start over, empty the target first")
+            with deadlines.warning_if_broken_off(self._line.say):
+                if done:
+                    snapshot = None
+                    result = report.of_found(Found()) | {"refused": 0, "earlier-failures": start.failures}
+                    changing.databases |= occupied
+                else:
+                    snapshot, result = self._load(shards, existing, deadlines, cuts_over=pause is not None)
+                    start = Place(self._link.id, self._link.began_at, 0, result["refused"])
+                    changing.databases |= {*snapshot.keys}
+                replay = Replay(self._link, changing, shards, start, self._line)
+                result |= self._replicate(_Replication(shards, changing, replay, deadlines, evictions, snapshot), pause)
         finally:
             self._link.stop()
             self._line.clear()
-        return told | report.of_changing(changing) | {"compared": self._compare()}
+        return result | report.of_changing(changing)
 
-    def _load(self, shards: Shards, existing: str) -> dict[str, Any]:
-        """Bring a copy. Raises UserError."""
+    def _load(
+        self, shards: Shards, existing: str, deadlines: Deadlines, *, cuts_over: bool
+    ) -> tuple[Found, dict[str, Any]]:
+        """Import the snapshot, and return its summary and the report so far. Raises UserError."""
         saved = self._take_copy()
+        if cuts_over and saved.found.timed_hashes and not self._selection.drops_field_ttls:
+            raise CutOverError(FIELD_TTLS)
         loading = Loading(self._reach, shards, existing, self._line, saved.found.keys.total(), saved.part)
-        loading.load(saved.records())
+        loading.load((database, deadlines.postpone_record(record)) for database, record in saved.records())
         self._link.copy.unlink()
-        return report.of_saved(saved) | report.of_loading(loading)
+        return saved.found, report.of_saved(saved) | report.of_loading(loading)
 
     def scan(self, existing: str, *, only_reads: bool = False) -> dict[str, Any]:
         """Import the source key by key, without later changes, and return the report. Raises UserError."""
+        self._source.check(self._say)
         if not only_reads:
             see_that_it_fits(self._reach, existing, self._databases(), can_keep=True)
-        with self._connect() as source:
-            counts = {int(name[len(KEYSPACE) :]): 0 for name in _info(source, "keyspace")}
-            counts = {number: keys_in(source, number) for number in counts}
-        scanned = Scanned(self._connect, counts, self._selection)
+        counts = {number: count.keys for number, count in self._source.key_counts().items()}
+        scanned = Scanned(self._source.connect, counts, self._selection)
         if only_reads:
             for _ in scanned.records():
                 pass
             return report.of_found(scanned.found)
         existing = KEEP if existing == KEEP else REPLACE  # a key may be named twice
-        loading = Loading(self._reach, Shards(self._reach), existing, self._line, sum(counts.values()), scanned.part)
+        shards = Shards(self._reach)
+        evictions = EvictionWatch(shards)
+        loading = Loading(self._reach, shards, existing, self._line, sum(counts.values()), scanned.part)
         loading.load(scanned.records())
-        return report.of_found(scanned.found) | report.of_loading(loading) | {"compared": self._compare()}
+        return report.of_found(scanned.found) | report.of_loading(loading) | self._outcome(evictions)
 
     def _take_copy(self) -> Saved:
         """Wait for the copy, and read through it. Raises UserError."""
@@ -128,60 +162,99 @@ class LiveImport:
             raise link.error
         try:
             return Saved(
-                link.copy, self._selection, lambda part: self._line.show(f"reading through {100 * part:.0f} %")
+                [link.copy],
+                self._selection,
+                lambda part: self._line.show(f"reading through {100 * part:.0f} %"),
+                keeps_expired=True,
             )
         except UserError as error:
             raise UserError(str(error).replace(str(link.copy), "the source's copy"), error.exit_code) from error
 
-    def _follow(self, changing: Changing, shards: Shards, place: Place, pause_seconds: int | None) -> None:
-        """Do what is written to the source from a place on, until all is done that was written before the end. Raises
-        UserError."""
-        link, changes = self._link, Changes(place.database)
-        stream = CommandStream(link.changes.read, place.offset)
-        until: int | None = None
-        looked_at = noted_at = 0.0
+    def _replicate(self, state: _Replication, pause: WritePause | None) -> dict[str, Any]:
+        """Apply the source's writes until the cut-over or Ctrl-C, and return the outcome. Raises UserError."""
+        replay, changing = state.replay, state.changing
+        try:
+            with self._ends_when_asked():
+                replay.save_position()
+                self._catch_up(state)
+                if pause is not None:
+                    return self._cut_over(state, pause)
+                state.deadlines.restore(self._reach, changing.databases, replay.tick)
+                replay.run_until(lambda: self._is_asked_to_end)
+                replay.run_to(self._source.offset())
+        except UserError as error:
+            with suppress(UserError):  # the first error is the one to report
+                state.deadlines.restore(self._reach, changing.databases)
+            if isinstance(error, MissedError | CutOverError):
+                changing.close()  # the import must start over
+            if not isinstance(error, CutOverError):
+                raise
+            self._line.say(str(error))
+            return self._outcome(state.evictions) | {"cut-over": False}
+        changing.close()
+        return self._outcome(state.evictions)
 
-        def here() -> bytes:
-            return Place(link.id, stream.offset, changes.database).encode(shards)
+    def _catch_up(self, state: _Replication) -> None:
+        """Work off the backlog, and restore the deadlines that will not pass in the meantime."""
+        state.replay.catch_up(lambda: self._is_asked_to_end)
+        with self._reach() as target:
+            keys = sum(keys_in(target, database) for database in state.changing.databases)
+        horizon_ms = int(time.time() * 1000 + HORIZON_MS + keys * HORIZON_MS_PER_KEY)
+        state.deadlines.restore_distant(self._reach, state.changing.databases, horizon_ms, state.replay.tick)
+        state.replay.catch_up(lambda: self._is_asked_to_end)
 
-        def maybe_note() -> None:
-            nonlocal noted_at
-            if time.monotonic() - noted_at > bookmark.NOTE_SECONDS and not changes.is_inside:
-                changing.note(here(), stream.offset)
-                noted_at = time.monotonic()
+    def _cut_over(self, state: _Replication, pause: WritePause) -> dict[str, Any]:
+        """Pause writes, apply the last ones, verify the target, and only then tell the user to switch. Raises
+        CutOverError, UserError."""
+        replay, changing = state.replay, state.changing
+        self._check_no_failures(replay)
+        with pause.held():
+            self._drain(state, pause)
+            self._check_no_missing_keys(state)
+            state.deadlines.restore(self._reach, changing.databases, replay.tick)
+            changing.close()
+            outcome = self._outcome(state.evictions)
+            if outcome["evicted"]:
+                raise CutOverError(EVICTED)
+            ends_at = self._drain(state, pause)
+            changing.close()  # the markers may have been set again
+        until = time.strftime("%H:%M:%S", time.localtime(ends_at))
+        self._say(f"writes to the source wait until {until}: send its clients to the target by then")
+        return outcome | {"cut-over": True}
 
-        while until is None or stream.offset < until:
-            for argv in stream.commands():
-                change = changes.take(argv, stream.offset)
-                if change is not None:
-                    changing.do(change, here())
-                if until is not None and stream.offset >= until:
-                    break
-                if time.monotonic() - looked_at > SHOW_SECONDS:
-                    looked_at = time.monotonic()
-                    behind = link.offset - stream.offset
-                    self._line.show(f"following: {changing.commands:,} commands executed, {size(behind)} behind")
-                    until = until or self._maybe_last_offset(pause_seconds, behind)
-                    maybe_note()
-            changing.finish()
-            maybe_note()
-            if link.error is not None:
-                raise type(link.error)(f"{link.error}; all that came before is done", link.error.exit_code)
-            until = until or self._maybe_last_offset(pause_seconds, 0)
-            link.changes.wait(SHOW_SECONDS)
+    def _drain(self, state: _Replication, pause: WritePause) -> float:
+        """Renew the pause and apply writes until there are no new ones. Returns the Unix time when the pause ends."""
+        for _ in range(1 + CONFIRMATIONS):
+            applied = state.changing.commands
+            offset, ends_at = pause.renew(self._link.id)
+            state.replay.run_to(offset)
+            self._check_no_failures(state.replay)
+            if state.changing.commands == applied and time.time() < ends_at:
+                return ends_at
+        raise CutOverError("the source accepts writes despite CLIENT PAUSE")
 
-    def _maybe_last_offset(self, pause_seconds: int | None, behind: int) -> int | None:
-        """If the import is to end now, return the source's replication offset, up to which it must still follow; else
-        None. For a cut-over, writes to the source are paused first."""
-        cuts_over = pause_seconds is not None and behind <= NEAR_BYTES
-        if not cuts_over and not self._is_asked_to_end:
-            return None
-        with self._connect() as source:
-            if cuts_over and pause_seconds is not None:
-                source("CLIENT", "PAUSE", str(pause_seconds * 1000), "WRITE")
-                until = time.strftime("%H:%M:%S", time.localtime(time.time() + pause_seconds))
-                self._say(f"writes to the source wait until {until}: send its clients to the target by then")
-            return int(_info(source, "replication")["master_repl_offset"])
+    def _check_no_failures(self, replay: Replay) -> None:
+        if self._is_asked_to_end:
+            raise CutOverError("the import was interrupted")
+        if replay.failures:
+            raise CutOverError(f"{replay.failures:,} keys or commands were not imported")
+
+    def _check_no_missing_keys(self, state: _Replication) -> None:
+        """Compare key counts while neither side expires keys."""
+        if state.deadlines.may_have_expired:
+            raise CutOverError("catching up took so long that keys may have expired early; retry under less load")
+        if self._selection.matches is not None:
+            return
+        state.replay.save_position()
+        with self._reach() as target:
+            for number, count in self._source.key_counts().items():
+                if (database := self._selection.database(number)) is None:
+                    continue
+                # The source also counts expired keys. An earlier run, or decoding a hash, may have dropped those.
+                expected = count.keys - (count.expiring if state.snapshot is None else state.snapshot.timed_hashes)
+                found = keys_in(target, database) - (state.shards.count if database == 0 else 0)  # less the markers
+                if found < expected:
+                    raise CutOverError(f"database {database} of the target lacks {expected - found:,} keys")
 
     @contextmanager
     def _ends_when_asked(self) -> Iterator[None]:
@@ -199,21 +272,21 @@ class LiveImport:
 
     def _databases(self) -> set[int]:
         """The target's databases that receive the source's keys."""
-        with self._connect() as source:
-            there = [int(name[len(KEYSPACE) :]) for name in _info(source, "keyspace")]
-        return {number for number in map(self._selection.database, there) if number is not None}
+        return {number for number in map(self._selection.database, self._source.key_counts()) if number is not None}
+
+    def _outcome(self, evictions: EvictionWatch) -> dict[str, Any]:
+        return {"compared": self._compare(), "evicted": evictions.has_evicted()}
 
     def _compare(self) -> dict[str, list[int]]:
         """For each database here, how many keys the source has of it, and the target."""
         counts: dict[str, list[int]] = {}
         if self._selection.matches is not None:
             return counts
-        with self._connect() as source, self._reach() as target:
-            for name in _info(source, "keyspace"):
-                number = int(name[len(KEYSPACE) :])
+        with self._reach() as target:
+            for number, count in self._source.key_counts().items():
                 here = self._selection.database(number)
                 if here is not None:
-                    counts[str(here)] = [keys_in(source, number), keys_in(target, here)]
+                    counts.setdefault(str(here), [0, keys_in(target, here)])[0] += count.keys
         return counts
 
 
@@ -223,12 +296,3 @@ def how_far(copy: CopyEnd) -> str:
         return size(copy.taken)
     percent = 100 * copy.taken // copy.size
     return f"{bar(percent)} {percent} % of {size(copy.size)}"
-
-
-def _info(node: NodeClient, section: str) -> dict[str, str]:
-    """A section of INFO. Raises UserError."""
-    try:
-        lines = node("INFO", section).decode(errors="replace").splitlines()
-    except RefusedError as error:
-        raise UserError(f"{error}: the source tells nothing of itself", exit_code=4) from error
-    return dict(line.split(":", 1) for line in lines if ":" in line)

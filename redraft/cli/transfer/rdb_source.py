@@ -16,7 +16,18 @@ from redraft.cli.transfer.selection import Selection
 from redraft.errors import UserError
 from redraft.rdb import newer, types
 from redraft.rdb.errors import PayloadError
-from redraft.rdb.file import CHECKSUM_SINCE, Database, FileError, FileReader, Key, LargeKey, Library, Note
+from redraft.rdb.file import (
+    CHECKSUM_SINCE,
+    Database,
+    FileError,
+    FileReader,
+    Key,
+    LargeKey,
+    Library,
+    ModuleMetadata,
+    Note,
+    UnsupportedKey,
+)
 from redraft.resp.quoting import quoted
 
 CHECKSUM_BYTES = 8
@@ -43,6 +54,15 @@ class Found:
     """The offset behind the RDB data, where the commands of an append-only file may begin."""
     timed_hashes: int = 0
     """Hashes whose fields have a time to live of their own."""
+    unselected: int = 0
+    """How many keys the selection leaves out."""
+    modules: set[str] = field(default_factory=set)
+    """The module types whose metadata was skipped."""
+
+
+def unsupported_key(name: bytes, type_name: str) -> str:
+    """The error message for a selected key that cannot be imported."""
+    return f"the key {quoted(name)} has the unsupported type {type_name}; leave it out with --exclude, --match or --db"
 
 
 class RdbSource:
@@ -115,17 +135,21 @@ class RdbSource:
         matches, now_ms = self._selection.matches, self.now_ms
         database = self._selection.database(0)
         for record in reader.records():
-            if isinstance(record, Key | LargeKey):
+            if isinstance(record, Key | LargeKey | UnsupportedKey):
                 if database is None or not (matches is None or matches(record.name)):
-                    continue
-                if record.deadline_ms is not None and record.deadline_ms <= now_ms and not self.keeps_expired:
+                    found.unselected += 1
+                elif record.deadline_ms is not None and record.deadline_ms <= now_ms and not self.keeps_expired:
                     found.over += 1
+                elif isinstance(record, UnsupportedKey):
+                    raise FileError(reader.offset, unsupported_key(record.name, record.type_name))
                 else:
                     yield database, record
             elif isinstance(record, Database):
                 database = self._selection.database(record.number)
             elif isinstance(record, Library):
                 yield 0, record
+            elif isinstance(record, ModuleMetadata):
+                found.modules.add(record.type_name)
             elif isinstance(record, Note) and record.name in SERVERS:
                 found.written_by += f" of {SERVERS[record.name]} {record.text.decode(errors='replace')}"
 

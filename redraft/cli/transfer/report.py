@@ -11,6 +11,7 @@ from redraft.cli.transfer.changing import Changing
 from redraft.cli.transfer.loading import Loading
 from redraft.cli.transfer.rdb_source import Found
 from redraft.cli.transfer.saved import Saved
+from redraft.cli.transfer.target_checks import EVICTED
 
 
 def of_found(found: Found) -> dict[str, Any]:
@@ -26,6 +27,8 @@ def of_found(found: Found) -> dict[str, Any]:
         "over": found.over,
         "functions": found.libraries,
         "hashes-with-timed-fields": found.timed_hashes,
+        "unselected": found.unselected,
+        "skipped-module-metadata": sorted(found.modules),
     }
 
 
@@ -51,6 +54,12 @@ def of_changing(changing: Changing) -> dict[str, Any]:
     }  # fmt: skip
 
 
+def is_complete(report: dict[str, Any]) -> bool:
+    """Whether the import did everything that was asked."""
+    failures = ("refused", "undone", "earlier-failures", "evicted")
+    return not any(map(report.get, failures)) and report.get("cut-over", True)
+
+
 def tell(report: dict[str, Any], *, as_json: bool) -> None:
     """Print a report, for people or as JSON."""
     print(json.dumps(report) if as_json else "\n".join(_lines(report)))
@@ -67,6 +76,10 @@ def _lines(report: dict[str, Any]) -> Iterator[str]:
         yield f"  {kinds or 'no keys'}; {report['expire']:,} expire"
     if report["over"]:
         yield f"  {report['over']:,} more are left out: their time to live is over"
+    if report["unselected"]:
+        yield f"  {report['unselected']:,} keys are not selected"
+    if report["skipped-module-metadata"]:
+        yield f"  skipped module metadata: {', '.join(report['skipped-module-metadata'])}"
     if report["functions"]:
         yield f"  libraries of functions: {report['functions']}"
     if report["hashes-with-timed-fields"]:
@@ -89,6 +102,10 @@ def _lines(report: dict[str, Any]) -> Iterator[str]:
     for number, (there, here) in report.get("compared", {}).items():
         yield f"database {number}: the source has {there:,} keys, the target {here:,}"
     yield from _named(report.get("undone", 0), "commands were not done", report.get("undone-commands", []))
+    if report.get("earlier-failures"):
+        yield f"{report['earlier-failures']:,} keys or commands failed before the import was resumed"
+    if report.get("evicted"):
+        yield EVICTED
 
 
 def _named(count: int, what: str, errors: list[str]) -> Iterator[str]:

@@ -6,26 +6,30 @@ from collections.abc import Callable, Iterator
 from itertools import chain
 from pathlib import Path
 
-from redraft.cli.transfer.append_only import AppendOnlyFile, begins_with_rdb, files_of
+from redraft.cli.transfer.append_only import AppendOnlyFile, begins_with_rdb
 from redraft.cli.transfer.command_stream import Change
 from redraft.cli.transfer.rdb_source import Found, RdbSource
 from redraft.cli.transfer.selection import Selection
+from redraft.errors import UserError
 from redraft.rdb.file import Key, LargeKey, Library
 
 
 class Saved:
     """The files, read through."""
 
-    def __init__(self, path: Path, selection: Selection, progress: Callable[[float], None]) -> None:
-        """`progress` is told which part of a file is done. Raises UserError."""
+    def __init__(
+        self, files: list[Path], selection: Selection, progress: Callable[[float], None], *, keeps_expired: bool = False
+    ) -> None:
+        """`progress` is told which part of a file is done. `keeps_expired` is for a snapshot that a replication
+        stream follows. Raises UserError."""
         self.found = Found()
         self.logs: list[AppendOnlyFile] = []
         self._rdb: RdbSource | None = None
-        files = files_of(path)
         for file in files:
             begin = 0
             if file == files[0] and begins_with_rdb(file):
                 self._rdb = RdbSource(file, selection)
+                self._rdb.keeps_expired = keeps_expired
                 self.found = self._rdb.look(progress)
                 begin = self.found.end
             if begin < file.stat().st_size:
@@ -33,6 +37,8 @@ class Saved:
                 log.look(progress)
                 self.logs.append(log)
         self.commands = sum(log.commands for log in self.logs)
+        if self._rdb is None and self.logs and not self.commands:
+            raise UserError(f"redraft: {self.logs[0].path}: at byte 0: neither RDB data nor a complete command")
         if self._rdb is not None and self.commands and self.found.over:
             self._rdb.keeps_expired = True
             self.found = self._rdb.look(progress)

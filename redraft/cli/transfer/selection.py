@@ -6,15 +6,30 @@ import argparse
 from collections.abc import Callable, Sequence
 
 from redraft import glob
+from redraft.errors import UserError
 
 
 class Selection:
     """The keys and databases that the command line selects."""
 
-    def __init__(self, databases: Sequence[tuple[int, int]], patterns: Sequence[str]) -> None:
+    def __init__(
+        self,
+        databases: Sequence[tuple[int, int]],
+        patterns: Sequence[str],
+        excluded: Sequence[str] = (),
+        *,
+        drops_field_ttls: bool = False,
+    ) -> None:
         """`databases` maps the source's databases to the target's; if it is empty, all keep their numbers. `patterns`
-        are as in KEYS; if there are none, all keys are selected."""
+        are as in KEYS; if there are none, all keys are selected, except those that match `excluded`.
+
+        Raises UserError if a database has two destinations."""
         self._databases = dict(databases)
+        if len(self._databases) != len(set(databases)):
+            raise UserError("redraft: --db gives one database two destinations", exit_code=2)
+        self.drops_field_ttls = drops_field_ttls
+        """Whether the user accepts that hash fields lose their TTLs."""
+        self._excluded = [glob.matcher(pattern.encode(errors="surrogateescape")) for pattern in excluded]
         self._matchers = [glob.matcher(pattern.encode(errors="surrogateescape")) for pattern in patterns]
 
     def database(self, number: int) -> int | None:
@@ -28,14 +43,23 @@ class Selection:
     @property
     def matches(self) -> Callable[[bytes], object] | None:
         """A function that is truthy for the selected keys; None if all keys are selected."""
-        if len(self._matchers) < 2:
+        if len(self._matchers) < 2 and not self._excluded:
             return self._matchers[0] if self._matchers else None
-        return lambda key: any(matches(key) for matches in self._matchers)
+        return self._selects
+
+    def _selects(self, key: bytes) -> bool:
+        is_included = not self._matchers or any(matches(key) for matches in self._matchers)
+        return is_included and not any(matches(key) for matches in self._excluded)
+
+    @property
+    def merges_databases(self) -> bool:
+        """Whether several databases have the same destination."""
+        return len(self.places()) < len(self._databases)
 
     @property
     def is_whole(self) -> bool:
         """Whether everything is brought, and to where it was."""
-        return not self._databases and not self._matchers
+        return not self._databases and self.matches is None
 
 
 def add_selection(parser: argparse._ActionsContainer) -> None:
@@ -55,4 +79,6 @@ def add_selection(parser: argparse._ActionsContainer) -> None:
 
 def _database(text: str) -> tuple[int, int]:
     there, colon, here = text.partition(":")
+    if not there.isdecimal() or (colon and not here.isdecimal()):
+        raise argparse.ArgumentTypeError(f"'{text}' is not a database number N, or N:M")
     return int(there), int(here if colon else there)

@@ -81,7 +81,7 @@ class KeyWriter:
                 (command,) = _appending(key.name, content, 0)
                 lane.add(database, key.name, command, kind=command[0], makes=True)
         else:
-            sealed = _sealed(key.body)
+            sealed = restore_payload(key.body)
             if sealed:
                 deadline = b"%d" % (key.deadline_ms or 0)
                 restore = (b"RESTORE", key.name, deadline, sealed, *self._restore_options)
@@ -109,7 +109,7 @@ class KeyWriter:
         lane.add(database, key.name, *commands)
 
 
-def _sealed(body: bytes) -> bytes:
+def restore_payload(body: bytes) -> bytes:
     """A value as RESTORE takes it; empty if it has no members, as a hash whose fields have all expired. Raises
     PayloadError."""
     kind = body[0]

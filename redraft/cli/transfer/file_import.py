@@ -1,0 +1,86 @@
+"""Imports an RDB file or an AOF that has been validated."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from redraft.cli.client import Reacher
+from redraft.cli.progress import ProgressLine, bar
+from redraft.cli.transfer import report
+from redraft.cli.transfer.changing import Changing, written_keys
+from redraft.cli.transfer.command_stream import Change
+from redraft.cli.transfer.deadlines import Deadlines
+from redraft.cli.transfer.loading import KEEP, Loading, see_that_it_fits
+from redraft.cli.transfer.saved import Saved
+from redraft.cli.transfer.selection import Selection
+from redraft.cli.transfer.shards import Shards
+from redraft.cli.transfer.target_checks import EvictionWatch, occupied_databases
+from redraft.cli.transfer.translation import translate_change
+from redraft.errors import UserError
+
+PROGRESS_CHANGES = 1000
+"""The number of changes between two progress updates."""
+
+
+class FileImport:
+    """One import from files."""
+
+    def __init__(self, saved: Saved, reach: Reacher, selection: Selection, line: ProgressLine) -> None:
+        self._saved = saved
+        self._reach = reach
+        self._selection = selection
+        self._line = line
+
+    def run(self, existing: str) -> dict[str, Any]:
+        """Write everything to the target, and return the report. Raises UserError."""
+        saved = self._saved
+        if saved.commands and existing == KEEP:
+            raise UserError(
+                "redraft: --existing keep is for files of RDB: these commands would change the keys that are kept"
+            )
+        see_that_it_fits(self._reach, existing, saved.databases, can_keep=not saved.commands)
+        shards = Shards(self._reach)
+        evictions = EvictionWatch(shards)
+        loading = Loading(self._reach, shards, existing, self._line, saved.found.keys.total(), saved.part)
+        if saved.commands:
+            result = self._import_aof(shards, loading)
+        else:
+            loading.load(saved.records())
+            result = report.of_loading(loading)
+        return result | {"evicted": evictions.has_evicted()}
+
+    def _import_aof(self, shards: Shards, loading: Loading) -> dict[str, Any]:
+        saved, deadlines = self._saved, Deadlines()
+        occupied = occupied_databases(self._reach)
+        if occupied & saved.databases:
+            self._delete_replaced_keys(shards)
+            occupied = occupied_databases(self._reach)
+        changing = Changing(self._reach, shards, self._selection, self._say, deadlines=deadlines, protected=occupied)
+        with deadlines.warning_if_broken_off(self._line.say):
+            loading.load((database, deadlines.postpone_record(record)) for database, record in saved.records())
+            result = report.of_loading(loading)
+            for number, change in enumerate(saved.changes()):
+                changing.do(change)
+                if number % PROGRESS_CHANGES == 0:
+                    percent = min(100, 100 * changing.commands // saved.commands)
+                    self._line.show(f"executing {bar(percent)} {percent} %, {changing.commands:,} commands")
+            changing.finish()
+            changing.close()
+            self._line.show("setting times to live")
+            deadlines.restore(self._reach, saved.databases | changing.databases)
+        return result | report.of_changing(changing)
+
+    def _delete_replaced_keys(self, shards: Shards) -> None:
+        """Delete the keys that the AOF writes. RPUSH or INCR would otherwise build on the target's old values."""
+        self._line.show("deleting the keys to be replaced")
+        deleting = Changing(self._reach, shards, self._selection, self._say)
+        for change in self._saved.changes():
+            keys = [key for command in translate_change(change) for key in written_keys(*command)]
+            deleting.do(Change([(database, [b"UNLINK", key]) for database, key in keys], change.end))
+        deleting.finish()
+        deleting.close()
+        if deleting.undone:
+            raise UserError(f"redraft: existing keys could not be replaced: {deleting.errors[0]}", exit_code=4)
+
+    def _say(self, sentence: str) -> None:
+        self._line.say(f"redraft: {sentence}")

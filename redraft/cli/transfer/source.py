@@ -1,0 +1,85 @@
+"""A running server as the source of an import. Its state is read from INFO alone, so its user needs no key access."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from redraft.addresses import REDACTED
+from redraft.cli.client import NodeClient, RefusedError, Tls
+from redraft.errors import UserError
+
+
+class KeyCount(NamedTuple):
+    """The size of a database, including expired keys that have not been deleted yet."""
+
+    keys: int
+    expiring: int
+
+
+def connect_source(address: str, tls: Tls | None, user: str, password: str) -> NodeClient:
+    """Connect and authenticate. Raises UserError."""
+    try:
+        return NodeClient(address, password, tls, user=user)
+    except RefusedError as error:
+        reason = str(error).removeprefix("redraft: ")
+        if "unknown command" in reason:  # this reply quotes the arguments
+            reason = f"ERR unknown command 'AUTH {REDACTED}'"
+        raise RefusedError(f"redraft: authentication at the source failed: {reason}", exit_code=4) from None
+
+
+def read_info(node: NodeClient, section: str) -> dict[str, str]:
+    """The fields of a section of INFO. Raises RefusedError, UserError."""
+    lines = node("INFO", section).decode(errors="replace").splitlines()
+    return dict(line.split(":", 1) for line in lines if ":" in line)
+
+
+class Source:
+    """Queries the source. All methods raise UserError."""
+
+    def __init__(self, connect: Callable[[], NodeClient]) -> None:
+        self.connect = connect
+
+    def info(self, section: str) -> dict[str, str]:
+        """The fields of a section of INFO."""
+        with self.connect() as node:
+            try:
+                return read_info(node, section)
+            except RefusedError as error:
+                reason = str(error).removeprefix("redraft: ")
+                raise UserError(f"redraft: the source refuses INFO: {reason}", exit_code=4) from error
+
+    def check(self, warn: Callable[[str], None]) -> None:
+        """Refuse a server that has no data set or an outdated one; warn if it has only part of one."""
+        info = self.info("default")
+        if "redraft_version" in info:  # any node serves all keys, and none serves stale ones
+            return
+        mode = info.get("redis_mode") or info.get("server_mode")
+        if mode == "sentinel":
+            raise UserError(
+                "redraft: the source is a Sentinel; import from the master (SENTINEL GET-MASTER-ADDR-BY-NAME)",
+                exit_code=4,
+            )
+        if info.get("loading") == "1":
+            raise UserError("redraft: the source is still loading its data; try again later", exit_code=4)
+        if info.get("master_link_status") == "down":
+            raise UserError(
+                "redraft: the source is a replica without a link to its master, so its data may be stale; import from"
+                " the master, or promote the replica with REPLICAOF NO ONE",
+                exit_code=4,
+            )
+        if mode == "cluster":
+            warn("the source is one node of a cluster: import from every master before you switch clients")
+
+    def key_counts(self) -> dict[int, KeyCount]:
+        """The size of each database that has keys."""
+        counts = {}
+        for name, text in self.info("keyspace").items():
+            if name.startswith("db") and name[2:].isdecimal():
+                fields = dict(field.partition("=")[::2] for field in text.split(","))
+                counts[int(name[2:])] = KeyCount(int(fields["keys"]), int(fields["expires"]))
+        return counts
+
+    def offset(self) -> int:
+        """The current replication offset."""
+        return int(self.info("replication")["master_repl_offset"])

@@ -1,0 +1,49 @@
+"""Observes the target of an import: which databases have keys already, and whether it evicts keys."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from redraft.cli.client import Reacher, RefusedError
+from redraft.cli.transfer.lane import is_passing
+from redraft.cli.transfer.shards import Shards
+from redraft.cli.transfer.source import read_info
+from redraft.errors import UserError
+
+MAX_PROBED_DATABASES = 256
+EVICTED = "the target evicted keys during the import; raise its maxmemory"
+
+
+def occupied_databases(reach: Reacher) -> set[int]:
+    """The databases that have keys. DBSIZE covers all shards, INFO all database numbers. Raises UserError."""
+    with reach() as node:
+        occupied = {int(name.removeprefix("db")) for name in read_info(node, "keyspace")}
+        for database in range(MAX_PROBED_DATABASES):
+            try:
+                node("SELECT", str(database))
+            except RefusedError as error:
+                if is_passing(error):
+                    raise
+                break
+            if node("DBSIZE"):
+                occupied.add(database)
+    return occupied
+
+
+class EvictionWatch:
+    """Detects eviction, which loses imported keys although every write succeeds."""
+
+    def __init__(self, shards: Shards) -> None:
+        self._shards = shards
+        self._before = self._counters()
+
+    def has_evicted(self) -> bool:
+        """Whether a shard leader has evicted keys since this object was created."""
+        return any(count > self._before.get(address, count) for address, count in self._counters().items())
+
+    def _counters(self) -> dict[str, int]:
+        counters = {}
+        for index in range(self._shards.count):
+            with suppress(UserError), self._shards.connect(index) as node:  # an import survives the loss of a node
+                counters[node.address] = int(read_info(node, "stats").get("evicted_keys", 0))
+        return counters

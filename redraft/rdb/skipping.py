@@ -1,0 +1,82 @@
+"""Skips RDB data that redraft cannot store but whose length the format reveals: module data, and Redis 8.8 arrays.
+
+Since Redis 4.0, every item that a module saves is preceded by an opcode for its type, so it can be skipped without the
+module. All functions raise PayloadError.
+"""
+
+from __future__ import annotations
+
+import string
+from collections.abc import Callable
+
+from redraft.rdb import types
+from redraft.rdb.errors import PayloadError
+from redraft.rdb.reader import Reader
+
+KEY_METADATA = 243
+"""The opcode of metadata that modules attach to an ordinary key (Redis 8.6). It precedes the value's type."""
+
+_Items = dict[int, Callable[[Reader], object]]
+_MODULE_ITEMS: _Items = {
+    1: lambda reader: reader.length(),  # signed integer
+    2: lambda reader: reader.length(),  # unsigned integer
+    3: lambda reader: reader.take(4),  # float
+    4: lambda reader: reader.take(8),  # double
+    5: lambda reader: reader.string(),
+}
+_ARRAY_ITEMS: _Items = {
+    0: lambda reader: reader.string(),
+    1: lambda reader: reader.take(8),  # integer
+    2: lambda reader: reader.take(8),  # double
+    3: lambda reader: reader.string(),  # short string
+}
+_NAME_ALPHABET = string.ascii_uppercase + string.ascii_lowercase + string.digits + "-_"
+
+
+def skip_module_data(reader: Reader) -> str:
+    """Skip a module's value or auxiliary record, and return the name of its type."""
+    type_id = reader.length()  # nine characters of 6 bits, then a version of 10 bits
+    _skip_module_items(reader)
+    return "".join(_NAME_ALPHABET[type_id >> shift & 63] for shift in range(58, 9, -6))
+
+
+def skip_array(reader: Reader) -> str:
+    """Skip an array, and return the name of its type."""
+    count = reader.length()
+    if reader.length():
+        reader.length()  # the insert position
+    for _ in range(count):
+        reader.length()  # the element's index
+        _skip_item(reader, _ARRAY_ITEMS, reader.length())
+    return "array"
+
+
+def skip_key_metadata(reader: Reader) -> None:
+    """Skip what follows the opcode `KEY_METADATA`."""
+    for _ in range(reader.length()):
+        reader.take(4)  # the metadata class
+        _skip_module_items(reader)
+
+
+def without_key_metadata(body: bytes) -> bytes:
+    """The body of a DUMP payload, from the value's type on."""
+    reader = Reader(body)
+    if reader.byte() != KEY_METADATA:
+        return body
+    skip_key_metadata(reader)
+    return reader.take(1) + reader.rest()
+
+
+def _skip_module_items(reader: Reader) -> None:
+    while opcode := reader.length():
+        _skip_item(reader, _MODULE_ITEMS, opcode)
+
+
+def _skip_item(reader: Reader, items: _Items, opcode: int) -> None:
+    if opcode not in items:
+        raise PayloadError(f"a value has an item of the unknown type {opcode}")
+    items[opcode](reader)
+
+
+SKIPPABLE: dict[int, Callable[[Reader], str]] = {types.MODULE_2: skip_module_data, types.ARRAY: skip_array}
+"""The function that skips each unsupported type of value."""

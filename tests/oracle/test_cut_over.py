@@ -1,0 +1,201 @@
+"""`--cut-over` tells the user to switch only if the target is complete and the source accepts no writes."""
+
+from __future__ import annotations
+
+import re
+import signal
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from redraft.cli.transfer.cut_over import WritePause
+from redraft.cli.transfer.deadlines import Deadlines
+from redraft.cli.transfer.loading import Loading
+from redraft.cli.transfer.replay import Replay
+from support.command_line import redraft
+from support.processes import Connection, RedisServer, Server
+from support.real_cluster import eventually
+from support.releases import RELEASES, server_program
+
+SWITCH = "send its clients to the target"
+MANUAL = Path(__file__).parents[2] / "docs" / "migrating.md"
+
+
+class Migration:
+    """A source with one key, and an empty target."""
+
+    def __init__(self, source: RedisServer, target: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.source_port, self._target_port, self._monkeypatch = source.port, target.port, monkeypatch
+        self.source, self.target = Connection(source.port), Connection(target.port)
+        self.source("SET", "key", "value")
+        self.target("FLUSHALL")
+
+    def run(self, *words: object, url: str = "redis://{}") -> tuple[int, str]:
+        source = url.format(f"127.0.0.1:{self.source_port}")
+        return redraft("import", source, "-a", f"127.0.0.1:{self._target_port}", *words)
+
+    def after(self, owner: type, method: str, action: Callable[[], object], *, once: bool = True) -> None:
+        """Act when a step of the import has finished."""
+        original = getattr(owner, method)
+
+        def hooked(*arguments: Any) -> Any:
+            result = original(*arguments)
+            if once:
+                self._monkeypatch.setattr(owner, method, original)
+            action()
+            return result
+
+        self._monkeypatch.setattr(owner, method, hooked)
+
+    def assert_refused(self, reason: str, *words: object) -> None:
+        status, output = self.run("--cut-over", 600, *words)
+        assert (status, reason in output, SWITCH in output) == (4, True, False), output
+        assert self.source("SET", "not", "paused") == b"OK"
+
+
+@pytest.fixture
+def migration(
+    request: pytest.FixtureRequest, tmp_path: Path, server: Server, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Migration]:
+    program = server_program(getattr(request, "param", "redis7"))
+    source = RedisServer(tmp_path, "--repl-diskless-sync", "no", "--hz", "100", program=program)
+    monkeypatch.setattr("redraft.cli.transfer.replica_link.ACK_SECONDS", 0.1)
+    monkeypatch.setattr("redraft.cli.transfer.bookmark.SILENT_SECONDS", 0)
+    pair = Migration(source, server, monkeypatch)
+    yield pair
+    pair.target.close()
+    source.stop()
+
+
+@pytest.mark.parametrize("migration", RELEASES, indirect=True)
+def test_the_documented_acls_suffice_and_writes_are_held(migration: Migration) -> None:
+    replicating, scanning = re.findall(r"^ACL SETUSER .*", MANUAL.read_text(), re.MULTILINE)
+    if b"redis_version:6" in migration.source("INFO", "server"):
+        scanning = scanning.removesuffix(" +pexpiretime +function|dump")
+    for acl, flag in ((scanning, "--scan"), (replicating, "--cut-over=600")):
+        migration.target("FLUSHALL")
+        migration.source("ACL", "DELUSER", "importer")
+        assert migration.source(*acl.split()) == b"OK"
+        status, output = migration.run(flag, url="redis://importer:PASSWORD@{}")
+        assert (status, migration.target("KEYS", "*"), "PASSWORD" in output) == (0, [b"key"], False), output
+    assert SWITCH in output
+    writer = Connection(migration.source_port)
+    writer.send(b"SET key late\r\n")
+    eventually(lambda: b"blocked_clients:1" in migration.source("INFO", "clients"))
+    assert migration.source("GET", "key") == b"value"
+
+
+def test_a_source_that_cannot_pause_is_refused_before_the_copy(migration: Migration) -> None:
+    migration.source("ACL", "SETUSER", "default", "-client")
+    migration.assert_refused("refuses CLIENT PAUSE")
+    assert migration.target("DBSIZE") == 0
+
+
+def test_a_replica_cannot_cut_over_and_a_disconnected_one_is_stale(migration: Migration, tmp_path: Path) -> None:
+    master = RedisServer(tmp_path / "master", "--repl-diskless-sync", "no")
+    try:
+        migration.source("CONFIG", "SET", "replica-read-only", "no")
+        migration.source("REPLICAOF", "127.0.0.1", master.port)
+        eventually(lambda: b"master_link_status:up" in migration.source("INFO"))
+        migration.assert_refused(f"import from its master, 127.0.0.1:{master.port}")
+    finally:
+        master.stop()
+    eventually(lambda: b"master_link_status:down" in migration.source("INFO"))
+    status, output = migration.run("--scan")
+    assert (status, "may be stale" in output) == (4, True)
+
+
+def test_a_failed_command_prevents_the_cut_over(migration: Migration) -> None:
+    migration.after(Deadlines, "restore_distant", lambda: migration.source("MOVE", "key", 1))
+    migration.assert_refused('"MOVE" "key"', "--db", 0)
+
+
+def test_a_resumed_import_remembers_failures(migration: Migration) -> None:
+    def abort_once_saved() -> None:
+        (marker,) = migration.target("KEYS", "redraft:import:*")
+        if migration.target("GET", marker).endswith(b" 1") and not aborted:
+            aborted.append(True)
+            raise KeyboardInterrupt
+
+    aborted: list[bool] = []
+    migration.after(Loading, "load", lambda: migration.source("MOVE", "key", 1))
+    migration.after(Replay, "save_position", abort_once_saved, once=False)
+    assert migration.run("--db", 0)[0] == 130
+    migration.assert_refused("1 keys or commands failed before the import was resumed", "--db", 0)
+
+
+def test_a_missing_key_prevents_the_cut_over(migration: Migration) -> None:
+    migration.after(Loading, "load", lambda: migration.target("DEL", "key"))
+    migration.assert_refused("lacks 1 keys")
+
+
+def test_an_interrupted_cut_over_is_no_success(migration: Migration) -> None:
+    migration.after(Replay, "catch_up", lambda: signal.raise_signal(signal.SIGINT))
+    migration.assert_refused("interrupted")
+
+
+def test_a_write_during_a_lifted_pause_is_imported(migration: Migration) -> None:
+    migration.after(
+        Deadlines, "restore", lambda: (migration.source("CLIENT", "UNPAUSE"), migration.source("INCR", "n"))
+    )
+    assert migration.run("--cut-over", 600)[0] == 0
+    assert sorted(migration.target("KEYS", "*")) == [b"key", b"n"]
+
+
+def test_a_pause_without_effect_prevents_the_cut_over(migration: Migration, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(WritePause, "_pause", lambda *_: migration.source("INCR", "n"))
+    migration.assert_refused("accepts writes despite CLIENT PAUSE")
+
+
+def test_a_key_renewed_while_the_import_lags_survives(migration: Migration) -> None:
+    def write() -> None:
+        lines = "MULTI", "HSET session user 7", "PEXPIRE session 50", "PEXPIRE session 9000000", "EXEC"
+        migration.source.pipeline([line.encode().split() for line in lines])
+        migration.target("SET", "timer", 1, "PX", 100)
+        eventually(lambda: not migration.target("EXISTS", "timer"))
+
+    migration.source("PEXPIRE", "key", 110_000)  # within the horizon, so it stays postponed until the pause
+    migration.after(Loading, "load", write)
+    migration.after(Deadlines, "restore_distant", lambda: migration.source("RENAME", "key", "renamed"))
+    assert migration.run("--cut-over", 600)[0] == 0
+    assert migration.target("HGET", "session", "user") == b"7"
+    for key in ("session", "renamed"):
+        assert migration.target("PEXPIRETIME", key) == migration.source("PEXPIRETIME", key) > 0
+
+
+def test_a_renewal_that_finds_no_key_is_reported(migration: Migration) -> None:
+    def lose_key() -> None:
+        migration.target("DEL", "key")
+        migration.source("EXPIRE", "key", 9000)
+        signal.raise_signal(signal.SIGINT)
+
+    migration.after(Deadlines, "restore", lose_key)
+    status, output = migration.run()
+    assert (status, "the key expired at the target" in output) == (4, True)
+
+
+def test_the_database_of_a_url_is_selected(migration: Migration) -> None:
+    migration.source("COPY", "key", "other", "DB", 3)
+    status, output = migration.run("--scan", url="REDIS://{}/0")
+    assert (status, "1 keys are not selected" in output, migration.target("KEYS", "*")) == (0, True, [b"key"])
+    assert migration.run("--scan", "--db", "3:0", "--existing", "keep", url="redis://{}/3")[0] == 0
+    assert migration.target("GET", "other") == b"value"
+
+
+def test_a_scan_does_not_omit_functions_that_it_may_not_read(migration: Migration) -> None:
+    migration.source("FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('f', function() return 1 end)")
+    migration.source("ACL", "SETUSER", "default", "-function")
+    status, output = migration.run("--scan")
+    assert (status, "FUNCTION DUMP is needed" in output) == (4, True)
+
+
+def test_a_password_that_the_source_quotes_is_not_printed(migration: Migration, tmp_path: Path) -> None:
+    source = RedisServer(tmp_path / "without-auth", "--rename-command", "AUTH", "LOGIN")
+    migration.source_port = source.port
+    try:
+        status, output = migration.run(url="redis://:s3cret@{}")
+    finally:
+        source.stop()
+    assert (status, "authentication at the source failed" in output, "s3cret" in output) == (4, True, False)

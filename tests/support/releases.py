@@ -1,0 +1,21 @@
+"""The Redis and Valkey releases that `tools/install-servers` installs, and the Redis 7.0 on PATH."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+RELEASES = ("redis6", "redis7", "redis8", "valkey9")
+DIRECTORY = Path(os.environ.get("REDRAFT_TEST_SERVERS") or Path(__file__).resolve().parents[2] / "build" / "servers")
+
+
+def server_program(release: str) -> str:
+    """The path of a release's server. Skips the test if it is not installed."""
+    name = "valkey-server" if release.startswith("valkey") else "redis-server"
+    program = shutil.which(name, path=None if release == "redis7" else DIRECTORY / release / "bin")
+    if program is None:
+        pytest.skip("a Redis or Valkey release is not installed; see tools/install-servers")
+    return program
