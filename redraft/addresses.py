@@ -110,7 +110,7 @@ def split_address(address: str) -> tuple[str, int]:
     """The host, without the brackets of `[HOST]:PORT`, and the port. Raises ValueError."""
     host, _, port = address.rpartition(":")
     is_port = port.isascii() and port.isdecimal() and 1 <= int(port) <= LAST_PORT
-    if not host or "@" in host or "/" in host or not is_port:
+    if not host or "@" in host or "/" in host or host.startswith("[") != host.endswith("]") or not is_port:
         raise ValueError(f"'{redact(address)}' is not HOST:PORT")
     return host.removeprefix("[").removesuffix("]"), int(port)
 

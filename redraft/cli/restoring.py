@@ -84,7 +84,7 @@ def run(words: list[str]) -> int:
     line.clear()
     done["written-by"] = "all that it has" if selection.is_whole else "what was asked for"
     report.tell({"source": f"backup {name}", **done}, as_json=options.json)
-    return NOT_ALL if done.get("refused") else 0
+    return 0 if report.is_complete(done) else NOT_ALL
 
 
 def _make(
