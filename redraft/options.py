@@ -233,6 +233,13 @@ _LIVE = (
          " besides the keys of a move that is not over."),
     _row(IMAGE, "log-retain-entries", _COUNT, "10000",
          "Log entries to keep behind the image for followers that are a little late."),
+    _row(IMAGE, "log-retain-bytes", _SIZE, "256mb",
+         "Maximum size of those entries, for all shards of the node together. 0 keeps none."),
+    _row(IMAGE, "scrub-rate", _SIZE, "4mb",
+         "Bytes per second that the background scrub may read to find corrupt images and logs. 0 turns it off."),
+    _row(IMAGE, "scrub-interval", _COUNT, "3600",
+         "Seconds between the starts of two scrub passes. After a start or a corruption, the interval begins at 5"
+         " seconds and doubles up to this value."),
 
     _row(ARCHIVE, "archive-log", _TEXT, "",
          "A directory or s3://BUCKET/PREFIX to which the logs of all shards go as they are committed, and a backup a "

@@ -97,6 +97,9 @@ class Settings:
     list_max_listpack_size: int
     log_format: str
     log_retain_entries: int
+    log_retain_bytes: int
+    scrub_rate: int
+    scrub_interval: int
     log_rotate_interval: int
     log_rotate_keep: int
     log_rotate_size: int

@@ -50,6 +50,12 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} are free"
 
+      - alert: RedraftCorruption
+        expr: redraft_corrupt_stores > 0 or increase(redraft_corruptions_total[1d]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found corrupt files"
+
       - alert: RedraftDiskSlow
         expr: histogram_quantile(0.99, rate(redraft_fsync_duration_seconds_bucket[5m])) > 0.1
         for: 5m

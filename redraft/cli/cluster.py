@@ -314,15 +314,17 @@ def _health(options: argparse.Namespace, tls: Tls | None) -> int:
         with reach(options.node_address, options.password, tls) as node:
             seen = survey_here(node) if options.here else _survey(node, tls)
         nodes, state, wrong, line = seen.nodes, seen.state, seen.wrong, seen.in_a_line()
+        warnings = seen.warnings
     except UserError as error:
         if error.exit_code != NO_ANSWER:
             raise
         nodes, state, wrong = [], NO_LEADER, str(error).replace("redraft: ", "").splitlines()
-        line = f"{state}: {'; '.join(wrong)}"
+        line, warnings = f"{state}: {'; '.join(wrong)}", ()
     if options.json:
         leader = next((row["id"] for row in nodes if row["role"] == "leader"), None)
         answer = len([row for row in nodes if row["answers"]])
-        print(json.dumps({"health": state, "leader-id": leader, "nodes": len(nodes), "answer": answer, "wrong": wrong}))
+        report = {"health": state, "leader-id": leader, "nodes": len(nodes), "answer": answer, "wrong": wrong}
+        print(json.dumps({**report, "warnings": warnings}))
     else:
         print(line)
     return STATUSES[state]

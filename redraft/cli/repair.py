@@ -6,6 +6,7 @@ confirmed; 3 a node is running there.
 
 from __future__ import annotations
 
+import os
 import shutil
 import time
 from pathlib import Path
@@ -13,13 +14,13 @@ from pathlib import Path
 from redraft.cli.offline import confirm, opened
 from redraft.cli.parser import Parser
 from redraft.cli.repairing import Found, make_anew, members_of
-from redraft.errors import UserError, reason_of
+from redraft.errors import OLD_COPY, UserError, reason_of
 from redraft.ids import GroupId
 from redraft.keyspace.image_keys import key_of, slot_of
 from redraft.keyspace.keyspace import KeyspaceMeta
 from redraft.resp.quoting import quoted
 from redraft.server.shard_storage import shard_groups
-from redraft.storage.directory import sync_directory
+from redraft.storage.directory import OWN_NAMES, sync_directory
 from redraft.storage.salvage import LostKeys
 from redraft.storage.stopped import StoppedDirectory
 
@@ -37,8 +38,11 @@ def run(arguments: list[str]) -> int:
     parser.add_argument("dir", help="the node's data directory")
     parser.add_argument("--yes", action="store_true", help="do it without asking")
     options = parser.parse_args(arguments)
+    if not options.dir:
+        parser.error("the directory name is empty")
     path = Path(options.dir).resolve()
     with opened(str(path)) as directory:
+        _require_startable(directory)
         new, scratch = path.with_name(path.name + ".repaired"), path.with_name(path.name + ".scratch")
         for left in (new, scratch):
             if left.exists():
@@ -53,13 +57,41 @@ def run(arguments: list[str]) -> int:
             print(_report(directory, found), end="")
             confirm(CONFIRMATION, yes=options.yes)
             kept = path.with_name(f"{path.name}.damaged-{time.strftime('%Y%m%d-%H%M%S')}")
+            _copy_access(path, new)
             _replace(path, new, kept)
             sync_directory(path.parent)
+        except OSError as error:
+            raise UserError(
+                f"redraft: repairing {path} failed at {error.filename or path}: {reason_of(error)}"
+            ) from error
         finally:
             for left in (new, scratch):
                 shutil.rmtree(left, ignore_errors=True)
     print(f"{path} has what is left; the old directory is {kept}")
+    if foreign := sorted(each.name for each in kept.iterdir() if not any(map(each.match, OWN_NAMES))):
+        print(f"not part of the node's data, and left in the old directory: {', '.join(foreign)}")
     return 0
+
+
+def _require_startable(directory: StoppedDirectory) -> None:
+    """Raises UserError if a node would refuse the directory for a reason that a repair does not remove."""
+    identity = directory.identity
+    for applies, reason in (
+        (identity.unfinished, "it is an incomplete restore. Delete it, and restore again"),
+        (identity.removed, "its node was removed from the cluster. Start it with --rejoin, or see redraft recover"),
+        (identity.outdated, OLD_COPY),
+    ):
+        if applies:
+            raise UserError(f"redraft: {directory.path} cannot be repaired: {reason}")
+
+
+def _copy_access(old: Path, new: Path) -> None:
+    """Keep the mode and the owner, so that the service can use a directory that root repaired. Raises OSError."""
+    shutil.copymode(old, new)
+    if os.geteuid() == 0:
+        log = (old / "log").stat()  # A volume's top directory often belongs to root.
+        for path in (new, *new.rglob("*")):
+            os.chown(path, log.st_uid, log.st_gid, follow_symlinks=False)
 
 
 def _replace(path: Path, new: Path, kept: Path) -> None:

@@ -19,9 +19,8 @@ Nothing is written to the old directory; the new one is whole, and on disk, befo
 from __future__ import annotations
 
 import secrets
-import shutil
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
@@ -38,24 +37,25 @@ from redraft.cluster.table import Table
 from redraft.errors import DamagedDataError, StorageError
 from redraft.ids import CONFIG_GROUP, NO_NODE, GroupId, Index, NodeId, Term
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
+from redraft.node.memory import without_left
 from redraft.raft.errors import RaftError
 from redraft.raft.membership import Configurations, decode_change
-from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
+from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, Position, SnapshotMeta
 from redraft.server.restoring import table_after
 from redraft.server.shard_storage import DiskShardStorage, point_of, shard_groups
 from redraft.shard.shard import AppliedPoint, FlushPoint
-from redraft.storage.directory import DataDirectory, NodeIdentity
+from redraft.storage.directory import DataDirectory, NodeIdentity, read_peers
 from redraft.storage.image import Image
 from redraft.storage.image_reader import ImageReader
 from redraft.storage.image_records import PART_BYTES
 from redraft.storage.log_reader import LAST_NUMBER, GroupState, Hole, LogReader
 from redraft.storage.log_store import GroupUpdate, LogStore
+from redraft.storage.overwritten import find_overwritten
 from redraft.storage.salvage import LostKeys, open_log, readable
 from redraft.storage.stopped import StoppedDirectory
 from redraft.values import codec
 
 BATCH_BYTES = 4 << 20
-OTHER_FILES = ("peers.json",)
 Filled = tuple[Entry, Hole | None]
 """An entry; if it stands for one that cannot be read, with the hole that this is in."""
 
@@ -91,31 +91,54 @@ class Found(NamedTuple):
 
 
 def members_of(directory: StoppedDirectory, scratch: Path) -> set[NodeId]:
-    """The node itself, and all members in the newest readable configuration of each group. Raises StorageError."""
-    own = NodeId(directory.identity.node_id)
-    members = {own}
+    """The node itself, all members in the newest readable configuration of each group, and the peers whose membership
+    may be among the lost entries. Raises StorageError."""
+    members, ever_members = {NodeId(directory.identity.node_id)}, set[NodeId]()
     with ExitStack() as stack:
-        log, _ = open_log(directory.path / "log", scratch)
-        stack.enter_context(log)
+        log, reason = _salvage_log(directory, scratch, stack)
         for state in log.groups():
-            point = None if state.group == CONFIG_GROUP else _point(directory, state.group, [])
-            applied = AppliedPoint() if point is None else point.applied
-            members |= set(_conf(directory.identity, log, state, applied).members())
+            confs = list(_confs(directory.identity, log, state, _applied(directory, state.group)))
+            members.update(confs[-1].members())
+            ever_members.update(*(conf.members() for conf in confs))
+    if reason or _refusal(directory.path / "log"):
+        with suppress(DamagedDataError):
+            members |= read_peers(directory.path, directory.identity).keys() - ever_members
     return members
 
 
-def _conf(identity: NodeIdentity, log: LogReader, state: GroupState, applied: AppliedPoint) -> ConfState:
+def _salvage_log(directory: StoppedDirectory, scratch: Path, stack: ExitStack) -> tuple[LogReader, str]:
+    """Like `open_log`, but overwritten entries read as holes. `stack` closes the reader."""
+    log, reason = open_log(directory.path / "log", scratch)
+    stack.enter_context(log)
+    flushed, replicated = {}, set()
+    for state in log.groups():
+        applied = _applied(directory, state.group)
+        flushed[state.group] = Position(applied.term, applied.index)
+        if any(len(conf.members()) > 1 for conf in _confs(directory.identity, log, state, applied)):
+            replicated.add(state.group)
+    log.overwritten = find_overwritten(directory.path / "log", log, flushed, replicated)
+    return log, reason
+
+
+def _applied(directory: StoppedDirectory, group: GroupId) -> AppliedPoint:
+    point = None if group == CONFIG_GROUP else _point(directory, group, [])
+    return AppliedPoint() if point is None else point.applied
+
+
+def _confs(identity: NodeIdentity, log: LogReader, state: GroupState, applied: AppliedPoint) -> Iterator[ConfState]:
+    """A group's configurations from its image on, oldest first."""
     index, conf = max((applied.index, applied.conf), (state.start.index, state.start.conf), key=lambda pair: pair[0])
     if not conf.members():
         conf = ConfState(voters=tuple(NodeId(number) for number in sorted(identity.first_voters)))
     confs = Configurations(index, conf)
+    yield conf
     for entry in log.entries(state, Index(index + 1), Index(LAST_NUMBER)):
         if isinstance(entry, Entry) and entry.kind is EntryKind.CHANGE:
             try:
                 confs.append(entry.index, decode_change(entry.data))
             except RaftError:
                 continue  # damage, told when the entries are read to be kept
-    return confs.current
+            yield confs.current
 
 
 def _point(directory: StoppedDirectory, group: GroupId, damage: list[str]) -> FlushPoint | None:
@@ -139,12 +162,8 @@ def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> Found:
     damage = found.damage
     refusal = _refusal(old.path / "log")
     with ExitStack() as stack:
-        log, reason = open_log(old.path / "log", scratch)
-        stack.enter_context(log)
+        log, reason = _salvage_log(old, scratch, stack)
         directory = stack.enter_context(DataDirectory(new, identity))
-        for name in OTHER_FILES:
-            if (old.path / name).exists():
-                shutil.copyfile(old.path / name, new / name)
         store = stack.enter_context(closing(LogStore.of(directory)))
         states = {group: GroupState(group, None, SnapshotMeta(), Index(0)) for group in (CONFIG_GROUP, *groups)}
         states |= {state.group: state for state in log.groups() if state.group in states}
@@ -163,6 +182,15 @@ def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> Found:
                 found.replayed.append(group)
                 point = None
             base = state.start
+            if point is not None and point.applied.index < base.index:
+                # The image has lost flushes: keep it, and treat the compacted entries after it as lost.
+                base = SnapshotMeta(point.applied.index, point.applied.term, base.conf)
+                state = state._replace(start=base)
+            if point is not None and point.applied.index > state.last and not refusal:
+                damage.append(
+                    f"shard {group}: the log ends at entry {state.last}, before the image's entry"
+                    f" {point.applied.index}: any entries after the image are lost"
+                )
             if point is not None and point.applied.index > base.index:
                 base = SnapshotMeta(point.applied.index, point.applied.term, point.applied.conf)
             found.entries[group] = _copy_log(_filled(log, state, base), state, base, store, found.lost_entries)
@@ -182,13 +210,32 @@ def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> Found:
                 require_known_owners(table, shards)
             _have_settled(identity, store)
         store.sync()
+        metadata_damage = _keep_metadata(old, directory)
     _check(new)
     is_loss_told = bool(damage) or any(group != CONFIG_GROUP for group, _ in found.lost_entries)
     if refusal and (len(groups) > 1 or (lacks_writes and not is_loss_told)):
         damage.append(f"{refusal}: if a group had more entries behind the last one that is kept, they are lost")
     elif refusal and not (damage or found.lost_entries):
         damage.append(f"{refusal}: the image has what that did, so nothing of it is lost")
+    damage += metadata_damage
     return found
+
+
+def _keep_metadata(old: StoppedDirectory, new: DataDirectory) -> list[str]:
+    """Copy the known peers, and report the metadata files that would prevent a start. A lone node needs neither."""
+    damage = []
+    try:
+        for node, incarnation in read_peers(old.path, old.identity).items():
+            new.remember(node, incarnation)
+    except DamagedDataError as error:
+        damage.append(f"{error}: the file is dropped, which loses no keys")
+    lives = old.path / "lives.json"
+    try:
+        if lives.exists():
+            without_left(lives.read_bytes())
+    except DamagedDataError as error:
+        damage.append(f"{lives}: {error}: the file is dropped, which loses no keys")
+    return damage
 
 
 def _has_all(log: LogReader, state: GroupState, point: FlushPoint) -> bool:
@@ -196,7 +243,7 @@ def _has_all(log: LogReader, state: GroupState, point: FlushPoint) -> bool:
     if state.start.index:
         return False
     whole = takewhile(lambda filled: filled[1] is None, _filled(log, state, state.start))
-    return any(entry.index == point.applied.index for entry, _ in whole)
+    return any((entry.index, entry.term) == (point.applied.index, point.applied.term) for entry, _ in whole)
 
 
 def _has_lost_keys(directory: StoppedDirectory, group: GroupId) -> bool:
@@ -299,8 +346,8 @@ def _copy_log(
     batch: list[Entry] = []
     last = base.index
     for entry, hole in entries:
-        if hole is not None and (not lost or lost[-1] != (group, hole)):
-            lost.append((group, hole))
+        if hole is not None:
+            _add_hole(lost, group, hole)
         kept += hole is None
         term, last = max(term, entry.term), entry.index
         batch.append(msgspec.structs.replace(entry, term=term))
@@ -313,6 +360,13 @@ def _copy_log(
         hard = HardState(max(hard.term, term), NO_NODE if term > hard.term else hard.vote, last)
     store.write([GroupUpdate(group, hard, batch)])
     return kept, last
+
+
+def _add_hole(lost: list[tuple[GroupId, Hole]], group: GroupId, hole: Hole) -> None:
+    """Record a hole, merged with the previous one if they touch and have the same cause."""
+    if lost and lost[-1][0] == group and lost[-1][1].reason == hole.reason and hole.first <= lost[-1][1].last + 1:
+        hole = lost.pop()[1]._replace(last=hole.last)
+    lost.append((group, hole))
 
 
 def _filled(log: LogReader, state: GroupState, base: SnapshotMeta) -> Iterator[Filled]:

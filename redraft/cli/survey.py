@@ -44,9 +44,14 @@ class Survey(NamedTuple):
     """What is wrong, in sentences."""
     is_of_one: bool = False
     """Whether the survey covers only the node that was asked."""
+    warnings: Sequence[str] = ()
+    """What needs attention but does not degrade the cluster."""
 
     def in_a_line(self) -> str:
         """A one-line summary for people."""
+        return "; warning: ".join([self._summary(), *self.warnings])
+
+    def _summary(self) -> str:
         if self.wrong:
             return f"{self.state}: {'; '.join(self.wrong)}"
         if self.is_of_one:
@@ -114,7 +119,15 @@ def survey(node: NodeClient, ask: Ask) -> Survey:
     if not (has_leader or leaderless):
         leaderless = [_why_nobody_leads(rows, looks)]
     state = NO_LEADER if leaderless else DEGRADED if wrong else WELL
-    return Survey(here, rows, state, leaderless + wrong)
+    return Survey(here, rows, state, leaderless + wrong, warnings=_warnings([look.own for look in looks]))
+
+
+def _warnings(statuses: list[Row]) -> list[str]:
+    return [
+        f"node {own['node-id']} has repaired corrupt files ({count} since its start): check its disk"
+        for own in statuses
+        if (count := own.get("corruptions-repaired"))
+    ]
 
 
 def _look_at_all(here: Row, known: list[Row], ask: Ask, shards: Sequence[Row] = ()) -> list[_Look]:
@@ -171,7 +184,8 @@ def survey_here(node: NodeClient) -> Survey:
         problem = f"node {here['node-id']} is not a member: it is still joining, or was removed"
         return Survey(here, [], DEGRADED, [problem], is_of_one=True)
     wrong = _wrong(member, here, "", has_leader=False)
-    return Survey(here, [_row(member, here, "")], DEGRADED if wrong else WELL, wrong, is_of_one=True)
+    state = DEGRADED if wrong else WELL
+    return Survey(here, [_row(member, here, "")], state, wrong, is_of_one=True, warnings=_warnings([here]))
 
 
 def _row(member: Row, own: Row, another: str) -> Row:
@@ -209,6 +223,8 @@ def _wrong(member: Row, own: Row, silence: str, *, has_leader: bool) -> list[str
         found.append(f"the clock of {name} is {abs(offset)} ms {'ahead' if offset > 0 else 'behind'}")
     if hold := own.get("eviction-hold"):
         found.append(f"{name}: {hold}")
+    if corrupt := own.get("corrupt"):
+        found.append(f"{name} has unrepaired corruption in {corrupt}: do not restart it, and see its log")
     if (free := own.get("disk-free-percent", 100)) < FREE_PERCENT:
         found.append(f"the disk of {name} is nearly full: {free} % are free")
     if trouble := own.get("archive-trouble"):

@@ -143,7 +143,7 @@ def new_node(settings: Settings, clock: Clock, random: Random, table: CommandTab
     node.abridging = Abridging(node)
     node.door = Door(node)
     node.memory = Memory(node)
-    node.log_repair = LogRepair(node)
+    node.log_repair = LogRepair(node, node.integrity)
     node.membership = Membership(node)
     node.placing = Placing(node)
     node.balance = Balance(node)
@@ -315,7 +315,7 @@ def _add_shard(node: Side, shard: Shard, storage: ShardStorage) -> None:
     node.replica = Replica(node, shard, storage)
     node.watches = Watches(shard.keyspace, node.table)
     node.blocking = Blocking(node)
-    node.flusher = Flusher(node, shard, storage)
+    node.flusher = Flusher(node, shard, storage, node.log_retention, node.integrity)
     node.durability_waits = DurabilityWaits(node.desk, node.clock, shard.raft)
     shard.executor.on_slow = node.observer.on_slow
     node.scripts = Scripts(node, node.busy)

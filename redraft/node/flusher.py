@@ -6,10 +6,10 @@ SHUTDOWN, DEBUG RELOAD). It goes through three phases:
 
     idle → writing   (a slice a tick: about `SLICE_NS`, more when keys become dirty faster than they are written)
          → finishing (the file is fsynced and ingested, which takes a disk's time: a background job)
-         → idle      (the log up to the image's index, less a margin for slow followers, is let go)
+         → idle      (the log up to the image's index, less what `log_retention` keeps, is let go)
 
 The image may turn out to be damaged while the node runs: when a flush enters it, when it is copied for another node, or
-read (REDRAFT DIGEST, a backup). What is in memory is not touched by that, nor is the log. So the node says so, has
+read (the scrub, a backup). What is in memory is not touched by that, nor is the log. So the node says so, has
 another node lead if one can, and its next flush writes all keys to a new image, which is read once before it takes the
 place of the damaged one. If that is damaged as well, the disk is of no use: the node stops.
 
@@ -40,6 +40,8 @@ from redraft.errors import DamagedDataError
 from redraft.ids import Index, NodeId
 from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
+from redraft.node.integrity import Integrity, image_name
+from redraft.node.log_retention import LogRetention, ShardLog
 from redraft.raft.messages import SnapshotMeta
 from redraft.shard.shard import AppliedPoint, FlushPoint, Shard
 
@@ -149,6 +151,9 @@ class ShardStorage(Protocol):
     def shared_files(self) -> set[tuple[int, int]]:
         """The device and inode of each of the image's files that has another hard link."""
 
+    def log_bytes(self, after: int, last: int) -> int:
+        """The payload bytes of the stored log entries in (`after`, `last`]."""
+
     def compact_log(self, index: Index) -> None:
         """Let go of the log up to and including `index`."""
 
@@ -177,7 +182,9 @@ class Phase(enum.Enum):
 class Flusher:
     """Flushes of one shard."""
 
-    def __init__(self, node: Host, shard: Shard, storage: ShardStorage) -> None:
+    def __init__(
+        self, node: Host, shard: Shard, storage: ShardStorage, retention: LogRetention, integrity: Integrity
+    ) -> None:
         self._node = node
         self._shard = shard
         self._storage = storage
@@ -191,6 +198,10 @@ class Flusher:
         self._after_next_flush: list[Callable[[], None]] = []
         self.needed_behind: dict[NodeId, Index] = {}
         """Nodes that are being sent a snapshot of an index, and will need the log after it."""
+        self._integrity = integrity
+        self._retention = retention
+        self._log = ShardLog(shard, self.needed_behind, storage.log_bytes, storage.compact_log, self._flush_early)
+        retention.add(self._log)
         self.last_flush_ms = node.now_ms
         self.last_duration_ms = 0
         self._started_ns = 0
@@ -222,6 +233,14 @@ class Flusher:
         if on_done is not None:
             (self._after_flush if self.phase is Phase.IDLE else self._after_next_flush).append(on_done)
         self._wanted = True
+
+    def _flush_early(self) -> None:
+        self.request()
+        self._node.visit()
+
+    def has_stable_image(self) -> bool:
+        """Whether this node has an image of the shard that is not about to be replaced."""
+        return self._shard.flushed > 0 and not self.makes_anew and not self._shard.raft.installs
 
     def lasts_s(self) -> int:
         """For how many seconds the flush under way has lasted; -1 where there is none."""
@@ -263,6 +282,7 @@ class Flusher:
             "the image of this node is damaged: %s; another node shall lead, and the image is made anew of what is in"
             " memory", str(error),
         )  # fmt: skip
+        self._integrity.on_corrupt(image_name(self._shard.group))
         self.makes_anew = True
         self._break_off()
         self._shard.break_off_flush()
@@ -320,7 +340,7 @@ class Flusher:
         """A snapshot takes the place of the image and of the keyspace; a flush of the old one is broken off."""
         assert not self.uses_image()
         self._break_off()
-        self.makes_anew = False
+        self._on_image_replaced()
         keyspace, applied = self._storage.install(meta)
         self.gap_end = Index(0)
         self._shard.install(keyspace, applied)
@@ -329,10 +349,15 @@ class Flusher:
         """This node has no part in the shard any more: all that it has of it goes, from memory and from disk."""
         assert not self.uses_image()
         self._break_off()
-        self.makes_anew = False
+        self._on_image_replaced()
         self._storage.clear()
         self.gap_end = Index(0)
         self._shard.clear()
+
+    def _on_image_replaced(self) -> None:
+        self.makes_anew = False
+        self._integrity.on_replaced(image_name(self._shard.group))
+        self._retention.set_unflushed(self._log, 0)
 
     def _break_off(self) -> None:
         self._next_source = None
@@ -365,11 +390,13 @@ class Flusher:
         if 0 <= logged - self._seen_logged_bytes < min(LOOK_BYTES, settings.flush_dirty_keys):
             return False
         self._seen_logged_bytes = logged
+        self._retention.set_unflushed(self._log, max(0, logged))
         return self._shard.keyspace.dirty_keys() >= settings.flush_dirty_keys
 
     def _begin(self) -> None:
         self._wanted = False
         self._started_ns = self._node.clock.monotonic_ns()
+        self._retention.set_unflushed(self._log, 0)
         self._is_new = self.makes_anew
         if self._is_new:
             self._source, self.writer = None, self._storage.new_image()
@@ -448,7 +475,7 @@ class Flusher:
             return
         if self._is_new:
             log.warning("the image of this node was made anew, as of entry %d", point.applied.index)
-            self.makes_anew = False
+            self._on_image_replaced()
         self._shard.end_flush(point)
         self._compact_log(point.applied.index)
         self.flushes += 1
@@ -468,9 +495,9 @@ class Flusher:
 
     def _compact_log(self, flushed: Index) -> None:
         """Let go of the log that the image has and no follower is likely to need."""
-        retained = 0 if self._node.disk_watch.is_full else self._node.settings.log_retain_entries
-        end = min([flushed - retained, *self.needed_behind.values()])
+        end = self._retention.compaction_index(self._log, is_disk_full=self._node.disk_watch.is_full)
         if self.gap_end <= flushed:
             end, self.gap_end = max(end, self.gap_end), Index(0)
         if end > 0:
             self._storage.compact_log(Index(end))
+        self._retention.enforce_byte_limit()

@@ -29,6 +29,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from redraft.errors import DamagedDataError
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
+from redraft.node.integrity import LOG, Integrity
 from redraft.raft.log import Gap
 from redraft.raft.messages import AppendReply, Position
 
@@ -68,7 +69,8 @@ class Host(Protocol):
 class LogRepair:
     """The repair of one node's log store."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: Host, integrity: Integrity) -> None:
+        self._integrity = integrity
         self._node = node
         self.is_under_way = False
         """Whether damage was found, and Raft's Readies wait for the end of the repair."""
@@ -91,6 +93,7 @@ class LogRepair:
         node = self._node
         self.is_under_way, self._is_replaced, self._reason = True, False, reason
         self.began_ns = node.clock.monotonic_ns()
+        self._integrity.on_corrupt(LOG)
         starts: dict[GroupId, Position] = {}
         for group, gap in gaps.items():
             side = self._side(group)
@@ -110,6 +113,7 @@ class LogRepair:
     def on_replaced(self) -> None:
         """The copy is whole, and has taken the place of the damaged store."""
         self._is_replaced = True
+        self._integrity.on_replaced(LOG)
 
     def _side(self, group: GroupId) -> Side:
         return self._node.sides[group - FIRST_SHARD_GROUP]

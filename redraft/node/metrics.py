@@ -31,6 +31,8 @@ if TYPE_CHECKING:
     from redraft.node.clocks import Clocks
     from redraft.node.desk import Desk
     from redraft.node.flusher import Flusher
+    from redraft.node.integrity import Integrity
+    from redraft.node.log_retention import LogRetention
     from redraft.node.members import Members
     from redraft.node.observer import Observer
     from redraft.node.process_facts import ProcessFacts
@@ -64,6 +66,8 @@ class Host(readiness.Host, Protocol):
     clocks: Clocks
     config: ConfigGroup
     desk: Desk
+    integrity: Integrity
+    log_retention: LogRetention
     members: Members
     observer: Observer
     process: ProcessFacts
@@ -155,6 +159,17 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Host], Samples]], ...] = (
      _fsync_durations),
     _of("redraft_flushes_total", COUNTER, "Flushes of shards into their images.",
         lambda node: sum(side.flusher.flushes for side in node.sides)),
+    _of("redraft_log_retained_bytes", GAUGE, "Size of the flushed log entries that are kept for lagging readers.",
+        lambda node: node.log_retention.retained_bytes()),
+    _of("redraft_scrub_bytes_total", COUNTER, "Bytes read by the scrub.", lambda node: node.integrity.scrub_bytes),
+    _of("redraft_scrub_errors_total", COUNTER, "Scrub checks that could not run.",
+        lambda node: node.integrity.scrub_errors),
+    _of("redraft_scrub_last_pass_timestamp_seconds", GAUGE, "Unix time of the last complete scrub pass, or 0.",
+        lambda node: node.integrity.last_scrub_s),
+    _of("redraft_corruptions_total", COUNTER, "Times that an image or the log was found corrupt.",
+        lambda node: node.integrity.found),
+    _of("redraft_corrupt_stores", GAUGE, "Images and logs that are corrupt and not yet repaired.",
+        lambda node: len(node.integrity.unrepaired)),
     _of("redraft_disk_free_ratio", GAUGE, "How much of the data's disk is free.",
         lambda node: node.process.disk_free_percent() / 100),
     _of("redraft_archive_failing", GAUGE, "Whether this node should archive the log (archive-log), and cannot.",

@@ -39,10 +39,12 @@ from redraft.node.greeted import Link
 from redraft.node.guests import Guests
 from redraft.node.incoming import Incoming
 from redraft.node.input import Input
+from redraft.node.integrity import Integrity
 from redraft.node.jobs import Jobs
 from redraft.node.leadership import Leadership
 from redraft.node.liveness import Liveness
 from redraft.node.log_damage import LogRepair
+from redraft.node.log_retention import LogRetention
 from redraft.node.members import Members
 from redraft.node.membership import Membership
 from redraft.node.memory import Memory
@@ -173,6 +175,8 @@ class Parts:
         self.often = Often(clock.monotonic_ns)
         self.jobs = Jobs()
         self.flush_queue = FlushQueue()
+        self.log_retention = LogRetention(settings)
+        self.integrity = Integrity()
         self.statistics = NodeStatistics()
         self.peers = Peers()
         self.founding = Founding()

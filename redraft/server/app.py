@@ -63,6 +63,7 @@ from redraft.server.promises import PromisesFile
 from redraft.server.pulse_keeper import keep_pulse
 from redraft.server.reactor import Reactor
 from redraft.server.recovery import complete_recovery
+from redraft.server.scrubber import Scrubber
 from redraft.server.shard_storage import DiskShardStorage, new_shard, open_shard, shard_groups
 from redraft.server.snapshot_queue import SnapshotQueue
 from redraft.server.snapshots import Place, SnapshotReceiver, send_snapshot
@@ -90,6 +91,8 @@ LISTENING = {
 """Options of the listeners, each with the error of CONFIG SET where its new value cannot be used."""
 COLLECT_EVERY = 2
 """Housekeeping rounds between two collections of young garbage."""
+RETENTION_EVERY = 10
+"""Housekeeping rounds between two checks of `log-retain-bytes`, which a node without flushes needs."""
 
 
 class App:
@@ -102,6 +105,7 @@ class App:
         self._process: SystemProcess
         self._migrations: Migrations
         self._promises: PromisesFile
+        self._scrubber: Scrubber
         self._maybe_raise_format: Callable[[], None]
         self._maybe_tidy_log: Callable[[], Callable[[], None] | None]
         self._storages: dict[GroupId, DiskShardStorage]
@@ -142,6 +146,7 @@ class App:
                 self._maybe_raise_format = partial(maybe_raise_format, node, directory, store)
                 self._maybe_tidy_log = store.maybe_tidy
                 reactor = Reactor(node, persistence, listeners, certificates)
+                self._scrubber = Scrubber(node, store, storages, reactor.wake)
                 garbage.take_over()
                 trio.run(self._serve, node, reactor, persistence, http)
                 if node.members.was_removed() or isinstance(self._failure, RemovedError):
@@ -265,6 +270,7 @@ class App:
             signals = listening.enter_context(trio.open_signal_receiver(*STOPPING))
             start(lambda: self._watch_signals(node, reactor, signals, listening), ends_all=False)
             start(lambda: self._housekeep(node, reactor))
+            start(partial(self._scrubber.run, reactor.pause))
             start(lambda: persistence.sync_every_second(reactor.pause))
             snapshots = SnapshotQueue(
                 lambda side, peer: send_snapshot(side, reactor, self._storages[side.shard.group], peer), reactor.wake
@@ -330,6 +336,8 @@ class App:
             supervisor.tell("STOPPING=1" if reactor.stopping else "WATCHDOG=1")
             reactor.close_idle()
             self._maybe_raise_format()
+            if rounds % RETENTION_EVERY == 0:
+                node.log_retention.enforce_byte_limit()
             if (tidy := self._maybe_tidy_log()) is not None:
                 await trio.to_thread.run_sync(tidy)
             if node.members.was_removed() and node.shutdown_requested is None:

@@ -97,6 +97,15 @@ class DiskShardStorage:
                     found.add((status.st_dev, status.st_ino))
         return found
 
+    def watch_image(self) -> Callable[[], bool]:
+        """Return a function that tells whether the present image is certainly still in place."""
+        epoch = self.image.epoch
+        return lambda: not self._replacing.locked() and self.image.epoch == epoch
+
+    def log_bytes(self, after: int, last: int) -> int:
+        """The payload bytes of the stored log entries in (`after`, `last`]."""
+        return self._store.group(self._group).sizes.between(after, last)
+
     def compact_log(self, index: Index) -> None:
         """Let go of the log up to and including `index`."""
         self._store.compact(self._group, index, self._store.group(self._group).start.conf)
@@ -200,12 +209,12 @@ class DiskShardStorage:
         left to the next flush. Raises DamagedDataError."""
         meta = self.image.meta()
         log = self._store.group(self._group)
+        log.keep_terms_behind(Index(0))
         if meta is None:
             if log.start.index:
                 raise DamagedDataError(
                     f"the log of shard {self._group} begins after entry {log.start.index}, but its image is empty"
                 )
-            log.keep_terms_behind(Index(0))
             return Keyspace(), AppliedPoint()
         point = point_of(self.image.path, meta)
         if point.applied.index < log.start.index:
@@ -218,7 +227,6 @@ class DiskShardStorage:
                 f"the image of shard {self._group} is of entry {point.applied.index},"
                 f" but its log ends at entry {log.last_index()}: log files are missing"
             )
-        log.keep_terms_behind(point.applied.index)
         garbage: list[int] = []
         keyspace = Keyspace.load(point.keyspace, self.image.items(), progress, on_garbage=garbage.append)
         self._generations = {*point.keyspace.image_generations(), *garbage}

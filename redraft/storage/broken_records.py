@@ -15,45 +15,26 @@ Source: RocksDB's `db/log_format.h` and `db/log_reader.cc`.
 
 from __future__ import annotations
 
-import struct
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import NamedTuple
 
-import anycrc
-
-BLOCK_BYTES = 32768
-WHOLE, FIRST, MIDDLE, LAST, DAMAGED = (1, 5), (2, 6), (3, 7), (4, 8), -1
-"""The kinds of fragments, in a plain file and in one that may be recycled."""
-RECYCLABLE = range(5, 9)
-"""Fragments of these kinds have the file's number behind their header."""
-NUMBER_BYTES = 4
-_HEADER = struct.Struct("<IHB")
-_BATCH = struct.Struct("<QI")
-"""What a record begins with: the sequence number of its first write, and how many writes it has."""
-_crc32c = anycrc.Model("CRC32C").calc
-
-
-class _Fragment(NamedTuple):
-    offset: int
-    kind: int
-    writes: range | None = None
-    """The sequence numbers of the record that begins here; None if none does, or the fragment is too short to tell."""
+from redraft.storage import wal
+from redraft.storage.wal import BLOCK_BYTES, FIRST, LAST, MIDDLE, Fragment
 
 
 def spoil_broken_records(path: Path) -> None:
     """Spoil the misplaced blocks of a log file, and the first fragment of each record whose later ones are damaged or
     belong to another record. Raises OSError."""
     data, file_number = bytearray(path.read_bytes()), int(path.stem)
-    for offset in _misplaced_blocks(_fragments(bytes(data), file_number)):
+    for offset in _misplaced_blocks(wal.fragments(bytes(data), file_number)):
         data[offset] ^= 1
-    for offset in _broken_records(_fragments(bytes(data), file_number)):
+    for offset in _broken_records(wal.fragments(bytes(data), file_number)):
         data[offset] ^= 1
     path.write_bytes(data)
 
 
-def _broken_records(fragments: Iterable[_Fragment]) -> Iterator[int]:
+def _broken_records(fragments: Iterable[Fragment]) -> Iterator[int]:
     """The offsets of the first fragments whose records do not end as they should."""
     first = ended = None
     for fragment in fragments:
@@ -66,12 +47,12 @@ def _broken_records(fragments: Iterable[_Fragment]) -> Iterator[int]:
             first = fragment if fragment.kind in FIRST else None
 
 
-def _misplaced_blocks(fragments: Iterable[_Fragment]) -> list[int]:
+def _misplaced_blocks(fragments: Iterable[Fragment]) -> list[int]:
     """The offsets of the fewest blocks without which the sequence numbers of the others rise."""
     sequences: dict[int, int] = {}
-    for offset, _, writes in fragments:
-        if writes:
-            sequences.setdefault(offset - offset % BLOCK_BYTES, writes.start)
+    for fragment in fragments:
+        if writes := fragment.writes:
+            sequences.setdefault(fragment.offset - fragment.offset % BLOCK_BYTES, writes.start)
     # The longest rising subsequence: `ends[n]` is the block with the lowest number that ends one of n + 1 blocks.
     ends: list[int] = []
     before: dict[int, int | None] = {}
@@ -85,29 +66,3 @@ def _misplaced_blocks(fragments: Iterable[_Fragment]) -> list[int]:
         del sequences[kept]
         kept = before[kept]
     return list(sequences)
-
-
-def _fragments(data: bytes, file_number: int) -> Iterator[_Fragment]:
-    """All fragments of a file; a damaged one is the last of its block."""
-    for offset in range(0, len(data), BLOCK_BYTES):
-        block_end = min(offset + BLOCK_BYTES, len(data))
-        at = offset
-        while at + _HEADER.size <= block_end:
-            checksum, length, kind = _HEADER.unpack_from(data, at)
-            begin = at + _HEADER.size + (NUMBER_BYTES if kind in RECYCLABLE else 0)
-            end = begin + length
-            is_stale = kind in RECYCLABLE and int.from_bytes(data[at + _HEADER.size : begin], "little") != file_number
-            if is_stale or end > block_end or checksum != _masked(_crc32c(data[at + _HEADER.size - 1 : end])):
-                yield _Fragment(at, DAMAGED)
-                break
-            if kind in (*WHOLE, *FIRST) and length >= _BATCH.size:
-                sequence, count = _BATCH.unpack_from(data, begin)
-                yield _Fragment(at, kind, range(sequence, sequence + count))
-            else:
-                yield _Fragment(at, kind)
-            at = end
-
-
-def _masked(crc: int) -> int:
-    """A checksum as RocksDB stores it (`util/crc32c.h`)."""
-    return ((crc >> 15 | crc << 17) + 0xA282EAD8) & 0xFFFFFFFF

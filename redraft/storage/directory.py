@@ -42,6 +42,8 @@ RENAME_EXCHANGE = 2
 """The flag of renameat2 (linux/fs.h) by which two names change places."""
 IDENTITY_FILES = ("node.json", "node.json.2")
 JOINING_FILE = "joining.json"
+OWN_NAMES = ("LOCK", "node.*", "peers.*", "lives.*", "promises.*", "joining.*", "log", "log.aside-*", "shard-*")
+"""Patterns of the names that a node creates in its directory."""
 CHECKSUM = b',"crc32":'
 """The last field of these files: a checksum of all before it. A file without it was written by an older version, or
 edited."""
@@ -104,8 +106,7 @@ class DataDirectory(LockedDirectory):
 
     def met(self) -> dict[NodeId, str]:
         """The incarnations of the nodes that this one has met, or was told of. Raises DamagedDataError."""
-        told = {NodeId(node): incarnation for node, incarnation in self.identity.incarnations.items()}
-        return told | (_read_json(self.path / "peers.json", dict[NodeId, str]) or {})
+        return read_peers(self.path, self.identity)
 
     def remember(self, node: NodeId, incarnation: str) -> None:
         """Keep the incarnation of a node that was met. Raises StorageError."""
@@ -305,6 +306,12 @@ def write_file(path: Path, data: bytes) -> None:
         os.fsync(file.fileno())
     temporary.replace(path)
     sync_directory(path.parent)
+
+
+def read_peers(directory: Path, identity: NodeIdentity) -> dict[NodeId, str]:
+    """The incarnations of the peers that a directory records. Raises StorageError, DamagedDataError."""
+    told = {NodeId(node): incarnation for node, incarnation in identity.incarnations.items()}
+    return told | (_read_json(directory / "peers.json", dict[NodeId, str]) or {})
 
 
 def read_identity(directory: Path) -> NodeIdentity | None:

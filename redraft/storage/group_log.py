@@ -11,7 +11,7 @@ files does not reach it.
 
 Damage may leave a *gap* in a shard's log (`log_store`). Where its entries are applied, Raft's log begins behind it,
 while the store keeps what stands before it until that is let go. Where they are not, they are *unreadable* until they
-are dropped. Raft cannot do without their terms meanwhile, so a start reads those of all entries behind the image.
+are dropped. Raft cannot do without their terms meanwhile, so a start reads those of all entries.
 
 Invariants (`check`): the entries are contiguous from the first index to the last; those in memory are a suffix; each
 run of a term begins behind the one before it.
@@ -25,6 +25,7 @@ from collections.abc import Callable, Sequence
 from redraft.ids import CONFIG_GROUP, GroupId, Index, Term
 from redraft.raft.errors import CompactedError, UnavailableError, UnreadableError
 from redraft.raft.messages import ConfState, Entry, HardState, Position, SnapshotMeta
+from redraft.storage.log_sizes import LogSizes
 
 TAIL_BYTES = 16 << 20
 """How much of the newest entries a node keeps in memory for sending. Its groups have equal shares."""
@@ -47,6 +48,7 @@ class GroupLog:
         self.group = group
         self.hard_state = HardState()
         self.start = SnapshotMeta()
+        self.sizes = LogSizes()
         self._before_first = Position()
         """The entry behind which Raft's log begins: that of `start`, or a later one where there is a gap."""
         self.unreadable_from = Index(0)
@@ -93,6 +95,11 @@ class GroupLog:
             term = self.term(Index(last))
             before = bisect_left(range(first, last), term, key=lambda each: self.term(Index(each)))
             self._runs.insert(0, (Index(first + before), term))
+
+    def is_overwritten(self, entry: Entry) -> bool:
+        """Whether an entry read from disk has another term than the one known for its index."""
+        run = bisect_right(self._runs, entry.index, key=_first)
+        return run > 0 and self._runs[run - 1][1] != entry.term
 
     def term(self, index: Index) -> Term:
         """The term of an entry, or of the start. Raises CompactedError, UnavailableError."""
@@ -156,6 +163,7 @@ class GroupLog:
         tail += entries
         self._tail_bytes += sum(len(entry.data) for entry in entries)
         for entry in entries:
+            self.sizes.append(entry.index, len(entry.data))
             if not self._runs or self._runs[-1][1] != entry.term:
                 self._runs.append((entry.index, entry.term))
             if len(entry.data) > LARGE_BYTES:
@@ -184,6 +192,7 @@ class GroupLog:
         while self._runs and self._runs[-1][0] >= first:
             self._runs.pop()
         del self._large[bisect_left(self._large, first) :]
+        self.sizes.truncate(first)
         self._last = Index(first - 1)
 
     def on_dropped(self, first: Index) -> None:
@@ -207,6 +216,7 @@ class GroupLog:
     def let_go(self, start: SnapshotMeta) -> None:
         """The log begins after `start` now."""
         self.start = start
+        self.sizes.compact(start.index)
         if start.index >= self._before_first.index:
             self.begin_behind(Position(start.term, start.index))
 
@@ -224,6 +234,7 @@ class GroupLog:
         self.on_recovered(self.hard_state, start, start.index)
         self._tail, self._tail_bytes = [], 0
         self.unreadable_from = Index(0)
+        self.sizes = LogSizes()
         self._runs.clear()
         self._large.clear()
         self._terms_read.clear()

@@ -107,10 +107,13 @@ class Image:
         StorageError, DamagedDataError."""
         self.path = path
         self._opened = OpenImages() if opened is None else opened
+        self.epoch = 0
+        """Increases whenever other files have replaced those at `path`."""
         self.reopen()
 
     def reopen(self) -> None:
         """Look at what is at the path now. Raises StorageError, DamagedDataError."""
+        self.epoch += 1
         self._mirror: Mirror | None = None
         self._is_writable = False
         self._users = _Users()

@@ -3,6 +3,7 @@
 RocksDB cannot be rid of a damaged block: it reads even what was deleted when it merges files, and takes no write any
 more once that has failed. So the store is written anew. Terms, votes, the starts of the logs and the newest entries
 come from memory. Older entries are read one by one, since an iterator fails wherever any file is damaged.
+If a lost write exposes an entry that a later leader overwrote, its term gives it away, and it counts as unreadable.
 
 Invariant: a copy that is returned is durable, and was read once.
 """
@@ -16,7 +17,7 @@ from typing import NamedTuple
 
 from rocksdict import Options, Rdict, WriteBatch
 
-from redraft.errors import DamagedDataError
+from redraft.errors import StorageError
 from redraft.ids import GroupId, Index
 from redraft.raft.log import Gap
 from redraft.raft.messages import Entry
@@ -26,12 +27,10 @@ from redraft.storage.log_records import (
     EntryEncoder,
     PointerReader,
     decode_entry,
-    encode_hard,
-    encode_start,
     entry_key,
-    state_key,
+    state_record,
 )
-from redraft.storage.rocks import close_database, translated
+from redraft.storage.rocks import close_database, is_corruption, translated
 from redraft.storage.synced import FILES, Promise, SyncedMark
 
 BATCH_BYTES = 1 << 20
@@ -79,12 +78,12 @@ def _records(
 ) -> Iterator[tuple[bytes, bytes]]:
     """The records of a group; it notes in `gaps` what it has to leave out."""
     group = log.group
-    yield state_key(b"H", group), encode_hard(log.hard_state)
-    yield state_key(b"S", group), encode_start(log.start)
+    yield state_record(group, log.hard_state)
+    yield state_record(group, log.start)
     first = log.start.index + 1
     on_disk = (_maybe_entry(old, group, Index(index)) for index in range(first, log.held_from()))
     for index, entry in enumerate(chain(on_disk, log.held()), first):
-        if entry is None:
+        if entry is None or log.is_overwritten(entry):
             gaps[group] = Gap(gaps[group].first if group in gaps else Index(index), Index(index))
             continue
         if group in gaps and gaps[group].last == index - 1:
@@ -100,7 +99,9 @@ def _maybe_entry(old: Old, group: GroupId, index: Index) -> Entry | None:
         with translated("reading the log"):
             record = old.db.get(key)
         return None if record is None else decode_entry(key, record, old.read)
-    except DamagedDataError:
+    except StorageError as error:
+        if not is_corruption(error):
+            raise
         return None
 
 

@@ -11,12 +11,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import msgspec
-
 from redraft.errors import DamagedDataError, StorageError
 from redraft.ids import GroupId, Index
 from redraft.raft.messages import Entry, HardState, SnapshotMeta
-from redraft.storage.log_records import decode_entry, decode_hard, decode_start, entry_key, has_checksum, place_of
+from redraft.storage.log_records import decode_entry, decode_state, entry_key, has_checksum, place_of
 from redraft.storage.mirror import Mirror
 from redraft.storage.sideloaded import read_sideloaded
 from redraft.storage.synced import read_promise
@@ -25,6 +23,7 @@ LAST_NUMBER = (1 << 64) - 1
 MOST_FAILURES = 10_000
 """Entries in a row that cannot be read: then the rest is given up. It is far more than a damaged block holds."""
 _MISSING = "it is missing"
+_OVERWRITTEN = "only a version that a later leader may have overwritten is readable"
 
 
 class GroupState(NamedTuple):
@@ -50,9 +49,11 @@ class Hole(NamedTuple):
 class LogReader(Mirror):
     """A log store. `damage` has in sentences what is wrong with it beside its entries; a node does not start then."""
 
-    def __init__(self, path: Path, *, past_damage: bool = False) -> None:
-        """Open the store at `path`. `past_damage`: as for a Mirror. Raises StorageError, DamagedDataError."""
-        super().__init__(path, "log", past_damage=past_damage)
+    def __init__(self, path: Path, *, past_damage: bool = False, only_sorted: bool = False) -> None:
+        """Open the store at `path`. The flags are those of a Mirror. Raises StorageError, DamagedDataError."""
+        super().__init__(path, "log", past_damage=past_damage, only_sorted=only_sorted)
+        self.overwritten: dict[GroupId, set[int]] = {}
+        """Entries that `entries` reports as holes although they are readable (see `overwritten`)."""
         self.damage: list[str] = []
         promised = self._promised()
         found = self.db.latest_sequence_number()
@@ -73,8 +74,8 @@ class LogReader(Mirror):
 
     def groups(self) -> list[GroupState]:
         """All groups in order. What cannot be read of them is added to `damage`."""
-        hard_states: dict[GroupId, HardState] = self._states(b"H", decode_hard)
-        starts: dict[GroupId, SnapshotMeta] = self._states(b"S", decode_start)
+        hard_states: dict[GroupId, HardState] = self._states(b"H", HardState)
+        starts: dict[GroupId, SnapshotMeta] = self._states(b"S", SnapshotMeta)
         found = []
         for group in sorted({*hard_states, *starts, *self._groups_with_entries()}):
             start = starts.get(group, SnapshotMeta())
@@ -82,7 +83,7 @@ class LogReader(Mirror):
             found.append(GroupState(group, hard_states.get(group), start, Index(last)))
         return found
 
-    def _states(self, prefix: bytes, decode: Any) -> dict[GroupId, Any]:
+    def _states(self, prefix: bytes, kind: Any) -> dict[GroupId, Any]:
         """The records of a kind that there is one of for each group."""
         found = {}
         iterator = self.db.iter()
@@ -90,9 +91,10 @@ class LogReader(Mirror):
         while iterator.valid() and iterator.key()[:1] == prefix:
             group = GroupId(int.from_bytes(iterator.key()[1:9], "big"))
             try:
-                found[group] = decode(iterator.value())
-            except msgspec.MsgspecError as error:
-                self.damage.append(f"group {group}'s record {prefix.decode()} is damaged: {error}")
+                found[group] = decode_state(iterator.key(), iterator.value(), kind)
+            except DamagedDataError as error:
+                if str(error) not in self.damage:
+                    self.damage.append(str(error))
             iterator.next()
         self._note_trouble(iterator)
         return found
@@ -131,7 +133,8 @@ class LogReader(Mirror):
             if index > last:
                 return
             try:
-                yield decode_entry(entry_key(state.group, index), record, read, needs_checksum=needs_checksum)
+                entry = decode_entry(entry_key(state.group, index), record, read, needs_checksum=needs_checksum)
+                yield Hole(index, index, _OVERWRITTEN) if index in self.overwritten.get(state.group, ()) else entry
                 needs_checksum = has_checksum(record)
             except StorageError as error:
                 yield Hole(index, index, str(error))

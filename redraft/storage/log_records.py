@@ -14,12 +14,17 @@ a disk has written a block to the wrong place it joins the fragments of differen
 misplaced block may take that bit away too, so an entry without a checksum is damaged if the one before it has one.
 
 Where the kind has the bit `IS_SIDELOADED`, a pointer stands in the place of the data (`sideloaded`): from format 3 on.
+
+The `H` and `S` records are msgpack arrays with one extra element: a CRC-32 of the key and all preceding bytes. Older
+versions ignore that element, and their own records, which lack it, are accepted. Corruption that shortens the array
+leaves trailing bytes, which fail to decode. Adding a field to either struct requires a new directory format.
 """
 
 from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from typing import TypeVar
 from zlib import crc32
 
 import anycrc
@@ -42,10 +47,11 @@ EntryEncoder = Callable[[bytes, Entry], bytes]
 PointerReader = Callable[[bytes], bytes]
 """Returns the data that a pointer names. Raises DamagedDataError, StorageError."""
 
-encode_hard = msgspec.msgpack.Encoder().encode
-decode_hard = msgspec.msgpack.Decoder(HardState).decode
-encode_start = msgspec.msgpack.Encoder().encode
-decode_start = msgspec.msgpack.Decoder(SnapshotMeta).decode
+_encode = msgspec.msgpack.Encoder().encode
+State = TypeVar("State", HardState, SnapshotMeta)
+_FIXARRAY = 0x90
+_CHECKSUM_HEAD = b"\xc4\x04"
+"""The msgpack header of a binary string of `CHECKSUM_BYTES`."""
 
 
 def state_key(kind: bytes, group: GroupId) -> bytes:
@@ -66,6 +72,36 @@ def place_of(key: bytes) -> tuple[GroupId, Index]:
 def crc_of(data: bytes, before: int = 0) -> int:
     """The CRC-32 of some bytes, which follow others whose CRC-32 is `before`."""
     return (crc32 if len(data) < LONG_BYTES else _long_crc)(data, before)
+
+
+def state_record(group: GroupId, state: HardState | SnapshotMeta) -> tuple[bytes, bytes]:
+    """The key and the checksummed record of a group's hard state or log start."""
+    key, array = state_key(b"H" if isinstance(state, HardState) else b"S", group), _encode(state)
+    body = b"%c%b%b" % (array[0] + 1, array[1:], _CHECKSUM_HEAD)
+    return key, body + crc32(key + body).to_bytes(CHECKSUM_BYTES)
+
+
+def decode_state(key: bytes, record: bytes, kind: type[State]) -> State:
+    """The hard state or log start stored under `key`. Raises DamagedDataError."""
+    damaged = f"group {place_of(key)[0]}'s record {key[:1].decode()} is damaged"
+    try:
+        state = msgspec.msgpack.decode(record, type=kind)
+    except msgspec.MsgspecError as error:
+        raise DamagedDataError(f"{damaged}: {error}") from error
+    is_checksummed = record[0] > _FIXARRAY + len(kind.__struct_fields__)
+    if is_checksummed and crc32(key + record[:-CHECKSUM_BYTES]) != int.from_bytes(record[-CHECKSUM_BYTES:]):
+        raise DamagedDataError(f"{damaged}: its checksum differs")
+    return state
+
+
+def check_record(key: bytes, record: bytes) -> None:
+    """Verify the checksum of a record of any type. Raises DamagedDataError."""
+    if key[:1] == b"H":
+        decode_state(key, record, HardState)
+    elif key[:1] == b"S":
+        decode_state(key, record, SnapshotMeta)
+    else:
+        check_entry(key, record)
 
 
 def encode_entry(key: bytes, entry: Entry) -> bytes:

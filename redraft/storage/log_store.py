@@ -42,6 +42,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
+from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple, NoReturn
 
@@ -57,21 +58,21 @@ from redraft.storage.directory import DataDirectory, exchange, make_directory, s
 from redraft.storage.group_log import GroupLog
 from redraft.storage.log_copy import Old, copy_log
 from redraft.storage.log_records import (
+    CHECKSUM_BYTES,
+    ENTRY_HEAD,
     EntryEncoder,
+    State,
     check_entry,
     decode_entry,
-    decode_hard,
-    decode_start,
+    decode_state,
     encode_entry,
-    encode_hard,
     encode_old_entry,
     encode_sideloaded,
-    encode_start,
     entry_key,
     has_checksum,
     maybe_pointer,
     place_of,
-    state_key,
+    state_record,
 )
 from redraft.storage.mirror import Mirror
 from redraft.storage.rocks import base_options, close_database, memtable_bytes, translate, translated
@@ -108,7 +109,7 @@ class LogStore:
 
     def __init__(self, path: Path, *, writes_checksums: bool = True, may_sideload: bool = True) -> None:
         """Look at the store at `path`, or at the place for one. Raises StorageError, DamagedDataError."""
-        self._path = path
+        self.path = path
         self._encode_entry: EntryEncoder = encode_entry if writes_checksums else encode_old_entry
         self.may_sideload = may_sideload
         """Whether the directory's format lets entries be sideloaded."""
@@ -121,7 +122,7 @@ class LogStore:
         self._synced: SyncedMark | None = None
         """Tells how much is synced; None until the store is open for writing."""
         self._repair: Repair | None = None
-        self._copies = 0
+        self.rebuilds = 0
         self._aside: Path | None = None
         """Where the database is while it is a copy that has a gap."""
         self.after_replacement: list[Callable[[], None]] = []
@@ -160,7 +161,7 @@ class LogStore:
 
     def _read_promise(self, doing: str) -> Promise:
         try:
-            return read_promise(self._path)
+            return read_promise(self.path)
         except DamagedDataError as error:
             raise DamagedDataError(f"{doing}: {error}") from error
 
@@ -169,7 +170,7 @@ class LogStore:
         DamagedDataError, DirectoryInUseError."""
         if self._synced is not None:
             return
-        self._open(self._path)
+        self._open(self.path)
         self._close_mirror()
         self._delete_copies()
 
@@ -205,8 +206,8 @@ class LogStore:
                 " a log file is damaged or cut short"
             )
         with self._told(doing):
-            starts = {g: decode_start(v) for g, v in self._scan(b"S")}
-            hard_states = {g: decode_hard(v) for g, v in self._scan(b"H")}
+            starts = self._scan_states(doing, b"S", SnapshotMeta)
+            hard_states = self._scan_states(doing, b"H", HardState)
             found = self._scan_entries(doing, starts)
         if missing := mirror.count_missing_writes(promised):
             raise DamagedDataError(
@@ -230,13 +231,12 @@ class LogStore:
         # An iterator that meets damage ends early, and says so only here.
         iterator.status()
 
-    def _scan(self, prefix: bytes) -> list[tuple[GroupId, bytes]]:
-        out = []
-        for key, value in self._items(prefix):
-            if key[:1] != prefix:
-                break
-            out.append((GroupId(int.from_bytes(key[1:9], "big")), value))
-        return out
+    def _scan_states(self, doing: str, prefix: bytes, kind: type[State]) -> dict[GroupId, State]:
+        records = list(takewhile(lambda item: item[0][:1] == prefix, self._items(prefix)))
+        try:
+            return {place_of(key)[0]: decode_state(key, record, kind) for key, record in records}
+        except DamagedDataError as error:
+            raise DamagedDataError(f"{doing}: {error}") from error
 
     def _scan_entries(self, doing: str, starts: dict[GroupId, SnapshotMeta]) -> dict[GroupId, Index]:
         last: dict[GroupId, Index] = {}
@@ -252,9 +252,11 @@ class LogStore:
             if index != expected:
                 raise DamagedDataError(f"{doing}: group {group} lacks the entries {expected} to {index - 1}")
             check_entry(key, record, needs_checksum=group in with_checksums)
+            size_bytes = len(record) - ENTRY_HEAD.size - CHECKSUM_BYTES * has_checksum(record)
             if (pointer := maybe_pointer(record)) is not None:
-                decode_entry(key, record, self._read_pointer)
+                size_bytes = len(decode_entry(key, record, self._read_pointer).data)
                 self._sideloaded.note(group, index, pointer)
+            self.group(group).sizes.append(index, size_bytes)
             if group not in with_checksums and has_checksum(record):
                 with_checksums.add(group)
             last[group] = index
@@ -281,7 +283,7 @@ class LogStore:
             if self._repair is None:
                 raise
             reason = str(error)
-        self._renew(reason)
+        self.rebuild(reason)
         return self._read(group, low, self.group(group).readable_end(low, high), max_bytes)
 
     def _read(self, group: GroupId, low: Index, high: Index, max_bytes: int) -> list[Entry]:
@@ -293,6 +295,10 @@ class LogStore:
                 if key[:9] != entry_key(group, 0)[:9] or index >= high:
                     break
                 entry = decode_entry(key, value, self._read_pointer)
+                if self.group(group).is_overwritten(entry):
+                    raise DamagedDataError(
+                        f"reading the log: found an overwritten version of group {group}'s entry {index}"
+                    )
                 size += len(entry.data)
                 if found and size > max_bytes:
                     return found
@@ -340,7 +346,7 @@ class LogStore:
         for group, hard_state, entries in updates:
             own = self.group(group)
             if hard_state is not None:
-                batch.put(state_key(b"H", group), encode_hard(hard_state))
+                batch.put(*state_record(group, hard_state))
             if entries:
                 first, end = entries[0].index, own.last_index() + 1
                 if not own.start.index < first <= end or entries[-1].index - first != len(entries) - 1:
@@ -368,7 +374,7 @@ class LogStore:
         def make_batch() -> WriteBatch:
             batch = _cut(group, start, 0, own.last_index())
             if hard_state != own.hard_state:
-                batch.put(state_key(b"H", group), encode_hard(hard_state))
+                batch.put(*state_record(group, hard_state))
             return batch
 
         self._write(make_batch, "beginning the log anew")
@@ -385,7 +391,7 @@ class LogStore:
 
         def make_batch() -> WriteBatch:
             batch = WriteBatch(raw_mode=True)
-            batch.put(state_key(b"H", group), encode_hard(hard_state))
+            batch.put(*state_record(group, hard_state))
             batch.delete_range(entry_key(group, first), entry_key(group, end))
             return batch
 
@@ -434,7 +440,7 @@ class LogStore:
             told = translate(doing, error)
             if not (may_renew and isinstance(told, DamagedDataError) and self._repair is not None):
                 self._fail(doing, error)
-            self._renew(str(told))
+            self.rebuild(str(told))
             self._write(make_batch, doing, may_renew=False)
 
     def sync(self) -> None:
@@ -476,13 +482,43 @@ class LogStore:
         """Whether writes go to a copy that no start would find."""
         return self._aside is not None
 
-    def _renew(self, reason: str) -> None:
+    def wal_writes(self) -> range:
+        """The sequence numbers of the writes that a restart would have to read from the write-ahead log."""
+        end = self._db.latest_sequence_number() + 1
+        while True:
+            # Another thread may switch memtables between two reads.
+            active, immutable, active_again = (
+                self._db.property_int_value(f"rocksdb.num-entries-{name}") or 0
+                for name in ("active-mem-table", "imm-mem-tables", "active-mem-table")
+            )
+            if active == active_again:
+                return range(end - active - immutable, end)
+
+    def sideloaded_pointers(self) -> list[bytes]:
+        """The pointers of the sideloaded entries that are not compacted."""
+        return self._sideloaded.pointers()
+
+    def can_replace(self) -> bool:
+        """Whether the file system supports the atomic exchange that ends a rebuild."""
+        probes = [self.path.with_name(f"{self.path.name}.aside-probe-{number}") for number in (1, 2)]
+        try:
+            for probe in probes:
+                probe.mkdir(exist_ok=True)
+            exchange(*probes)
+        except OSError:
+            return False
+        finally:
+            for probe in probes:
+                shutil.rmtree(probe, ignore_errors=True)
+        return True
+
+    def rebuild(self, reason: str) -> None:
         """Go on with a copy of the damaged store. Raises StorageError; then nothing is accepted any more."""
         assert self._repair is not None
         assert self._synced is not None
         self._check_usable()
-        self._copies += 1
-        aside = self._path.with_name(f"{self._path.name}.aside-{self._copies}")
+        self.rebuilds += 1
+        aside = self.path.with_name(f"{self.path.name}.aside-{self.rebuilds}")
         with self._syncing, self._writing_out:
             self._failed = reason
             try:
@@ -491,7 +527,7 @@ class LogStore:
             except StorageError:
                 shutil.rmtree(aside, ignore_errors=True)
                 raise
-            self._close_files(f"closing the damaged log {self._path}")
+            self._close_files(f"closing the damaged log {self.path}")
             self._synced = None
             self._sync_damaged()
             self._sideloaded.forget_all()
@@ -508,10 +544,10 @@ class LogStore:
 
     def _sync_damaged(self) -> None:
         """Make durable what the closed store has: a start finds it until it is replaced. Raises StorageError."""
-        with translated(f"syncing the damaged log {self._path}"):
-            for path in self._path.glob("*.log"):
+        with translated(f"syncing the damaged log {self.path}"):
+            for path in self.path.glob("*.log"):
                 sync_file(path)
-            sync_directory(self._path)
+            sync_directory(self.path)
 
     def _open_copy(self, path: Path, sequence: int) -> None:
         """Open a copy that is synced up to `sequence`."""
@@ -525,15 +561,15 @@ class LogStore:
         if aside is None or any(each.has_gap() for each in self._groups.values()):
             return
         self.sync()
-        doing = f"replacing the damaged log {self._path}"
+        doing = f"replacing the damaged log {self.path}"
         with self._syncing, self._writing_out:
             self._failed = doing
             sequence = self._db.latest_sequence_number()
             self._close_files(doing)
             self._synced = self._aside = None
             with translated(doing):
-                exchange(aside, self._path)
-            self._open_copy(self._path, sequence)
+                exchange(aside, self.path)
+            self._open_copy(self.path, sequence)
             self._failed = None
         while self.after_replacement:
             self.after_replacement.pop()()
@@ -544,7 +580,7 @@ class LogStore:
 
     def _delete_copies(self) -> None:
         """Delete what stands beside the store: damaged stores, and copies that were not used."""
-        for path in self._path.parent.glob(f"{self._path.name}.aside-*"):
+        for path in self.path.parent.glob(f"{self.path.name}.aside-*"):
             with translated(f"deleting {path}"):
                 shutil.rmtree(path)
 
@@ -563,7 +599,7 @@ class LogStore:
     def write_out(self) -> None:
         """Have RocksDB write into a file what it keeps of the log in memory, 8 MB and more. It takes some 60 ms, in any
         thread; others go on. Raises StorageError."""
-        with self._writing_out, translated(f"writing the log {self._path}"):
+        with self._writing_out, translated(f"writing the log {self.path}"):
             if self._synced is not None and self._failed is None:
                 self._db.flush()
 
@@ -577,7 +613,7 @@ class LogStore:
 
     def size_bytes(self) -> int:
         """Bytes on disk."""
-        return bytes_of_files(self._path)
+        return bytes_of_files(self.path)
 
     def check(self) -> None:
         """Assert the invariants."""
@@ -593,7 +629,7 @@ class LogStore:
             if self._failed is None:
                 self.sync()
         finally:
-            self._close_files(f"closing the log {self._path}")
+            self._close_files(f"closing the log {self.path}")
             if self._aside is not None:
                 shutil.rmtree(self._aside, ignore_errors=True)
 
@@ -617,7 +653,7 @@ def _options() -> Options:
 def _cut(group: GroupId, start: SnapshotMeta, first: int, last: int) -> WriteBatch:
     """The batch by which a group's log begins after `start`, without the entries from `first` to `last`."""
     batch = WriteBatch(raw_mode=True)
-    batch.put(state_key(b"S", group), encode_start(start))
+    batch.put(*state_record(group, start))
     batch.delete_range(entry_key(group, first), entry_key(group, last + 1))
     return batch
 

@@ -28,11 +28,18 @@ class Mirror:
     """A database opened for reading only; a context manager."""
 
     def __init__(
-        self, path: Path, what: str, doing: str = "reading", *, past_damage: bool = False, only_sorted: bool = False
+        self,
+        path: Path,
+        what: str,
+        doing: str = "reading",
+        *,
+        past_damage: bool = False,
+        only_sorted: bool = False,
+        max_files: int = 0,
     ) -> None:
         """Open the database at `path`, which is called `what` in errors. `past_damage`: what stands behind a damaged
         place of the write-ahead log is read too; there are holes then. `only_sorted`: that log is not read at all.
-        Raises StorageError, DamagedDataError."""
+        `max_files` overrides the limit on open files. Raises StorageError, DamagedDataError."""
         self.path = path
         self._doing = f"{doing} the {what} {path}"
         self._copy = ""
@@ -47,6 +54,8 @@ class Mirror:
                         os.symlink(file, Path(self._copy) / file.name)
                 options = base_options()
                 options.create_if_missing(False)
+                if max_files:
+                    options.set_max_open_files(max_files)
                 if past_damage:
                     options.set_wal_recovery_mode(DBRecoveryMode.skip_any_corrupted_record())
                 self.db = Rdict(self._copy, options, access_type=AccessType.read_only())

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import errno
 import logging
+import os
 import resource
 
 import msgspec
@@ -65,6 +66,11 @@ def translate(doing: str, error: Exception) -> StorageError:
     if "read-only file system" in low:
         return StorageError(f"{doing}: the file system is read-only ({text})")
     return StorageError(f"{doing}: {text}")
+
+
+def is_corruption(error: StorageError) -> bool:
+    """Whether a failed read means that the data is lost: it is invalid, or the device cannot read it."""
+    return isinstance(error, DamagedDataError) or os.strerror(errno.EIO) in str(error)
 
 
 def close_database(database: Rdict, doing: str) -> None:

@@ -25,6 +25,7 @@ from redraft.storage.image_records import FIRST_PART, whole_record
 from redraft.storage.log_reader import LogReader
 from redraft.storage.rocks import base_options, translated
 from redraft.storage.synced import FILES
+from redraft.storage.wal import wal_files
 
 
 class LostKeys(NamedTuple):
@@ -43,6 +44,8 @@ def open_log(path: Path, scratch: Path) -> tuple[LogReader, str]:
     """A log store, as far as it can be read, and what is wrong with it as a whole, or nothing. Where it cannot be
     opened, or lacks what was synced, a copy in `scratch` is read without its broken records, or else put in order by
     RocksDB first, which drops all behind the damage. Raises StorageError, DamagedDataError."""
+    if not path.is_dir():
+        raise DamagedDataError(f"the log {path} is missing: put it back, or restore a backup")
     try:
         reader, reason = LogReader(path, past_damage=True), ""
         if not reader.damage:
@@ -52,7 +55,7 @@ def open_log(path: Path, scratch: Path) -> tuple[LogReader, str]:
         reason = _reason(error)
     with translated(f"copying the log {path}"):
         shutil.copytree(path, scratch)
-        for file in scratch.glob("*.log"):
+        for file in wal_files(scratch):
             spoil_broken_records(file)
     try:
         return LogReader(scratch, past_damage=True), reason

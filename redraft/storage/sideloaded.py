@@ -30,7 +30,8 @@ SIDELOADED_BYTES = 256 << 10
 FILE_BYTES = 16 << 20
 """A file of this size takes no more."""
 PREFIX = "entries-"
-_POINTER = struct.Struct(">QQQI")
+POINTER = struct.Struct(">QQQI")
+"""File number, offset, length and CRC-32."""
 
 
 def numbers_in(directory: Path) -> list[int]:
@@ -46,7 +47,7 @@ def path_of(directory: Path, number: int) -> Path:
 
 def read_sideloaded(directory: Path, pointer: bytes) -> bytes:
     """The data that a pointer names. Raises DamagedDataError, StorageError."""
-    number, offset, length, crc = _POINTER.unpack(pointer)
+    number, offset, length, crc = POINTER.unpack(pointer)
     path = path_of(directory, number)
     with translated(f"reading {path}"):
         try:
@@ -69,6 +70,7 @@ class SideloadedFiles:
         self.last_number = max(self._unneeded, default=0)
         self._last_entries: dict[GroupId, dict[int, Index]] = {}
         """For each group, its files by number, each with the last entry that has data in it."""
+        self._pointers: dict[GroupId, dict[Index, bytes]] = {}
         self._open: dict[GroupId, int] = {}
         """For each group, the number of the file that takes more."""
 
@@ -80,7 +82,7 @@ class SideloadedFiles:
         number = self._open[group]
         with path_of(self._directory, number).open("ab") as file:
             for entry in entries:
-                pointer = _POINTER.pack(number, file.tell(), len(entry.data), crc_of(entry.data))
+                pointer = POINTER.pack(number, file.tell(), len(entry.data), crc_of(entry.data))
                 file.write(entry.data)
                 self.note(group, entry.index, pointer)
                 pointers[group, entry.index] = pointer
@@ -96,12 +98,18 @@ class SideloadedFiles:
 
     def note(self, group: GroupId, index: Index, pointer: bytes) -> None:
         """An entry needs the file that its pointer names."""
-        number, files = _POINTER.unpack(pointer)[0], self._last_entries.setdefault(group, {})
+        number, files = POINTER.unpack(pointer)[0], self._last_entries.setdefault(group, {})
         files[number] = max(index, files.get(number, index))
         self._unneeded.discard(number)
+        self._pointers.setdefault(group, {})[index] = pointer
+
+    def pointers(self) -> list[bytes]:
+        """The pointers of all entries that are not compacted."""
+        return [pointer for pointers in self._pointers.values() for pointer in pointers.values()]
 
     def let_go(self, group: GroupId, end: int) -> None:
         """A group's log has no entry up to and including `end` any more."""
+        self._pointers[group] = {index: each for index, each in self._pointers.get(group, {}).items() if index > end}
         files = self._last_entries.get(group, {})
         for number in [number for number, last in files.items() if last <= end]:
             del files[number]
@@ -116,4 +124,4 @@ class SideloadedFiles:
 
     def forget_all(self) -> None:
         """The files belong to a damaged store, and go with it. Their numbers are not used again."""
-        self._unneeded, self._last_entries, self._open = set(), {}, {}
+        self._unneeded, self._last_entries, self._open, self._pointers = set(), {}, {}, {}

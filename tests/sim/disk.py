@@ -292,6 +292,10 @@ class SimShardStorage:
         """DEBUG DIGEST is not simulated."""
         raise NotImplementedError
 
+    def log_bytes(self, after: int, last: int) -> int:
+        """The payload bytes of the stored log entries in (`after`, `last`]."""
+        return self._disk.logs[self._group].size_bytes(after, last)
+
     def compact_log(self, index: Index) -> None:
         """Let go of the log up to and including `index`, unless that would leave a gap behind."""
         group = self._group

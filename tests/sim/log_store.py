@@ -46,6 +46,10 @@ class SimLogStore:
         if self.refuses_writes:
             self.renew()
 
+    def has_latent_damage(self) -> bool:
+        """Whether there is corruption that no read has found yet."""
+        return any(log._last_damaged for log in self.logs.values())
+
     def renew(self) -> None:
         """The damage is found, and the store made anew."""
         self.refuses_writes = False

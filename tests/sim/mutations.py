@@ -183,7 +183,8 @@ MUTATIONS = (
         ("node/blocking.py", "shard.add_write(None, self._unblock_command, argv, 0)\n", "pass\n"),
     )),
     Mutation("log-cut-too-far", "the log is let go beyond the image", (
-        ("node/flusher.py", "min([flushed - retained, ", "min([self._shard.applied.index, flushed + 3, "),
+        ("node/log_retention.py", "shard_log.shard.flushed - retained",
+         "min(shard_log.shard.applied.index, shard_log.shard.flushed + 3)"),
     )),
     Mutation("reads-hide-by-the-clock", "a leader's reads hide what is due by its clock before the log says it", (
         ("shard/present.py", "        context.clock_ms = max(now_ms, context.now_ms)\n",

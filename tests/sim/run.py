@@ -34,6 +34,7 @@ from sim.occasions import Occasions
 from sim.operators import Operators
 from sim.relays import Relays
 from sim.replica_chaos import ReplicaChaos
+from sim.scrub_chaos import Scrubs
 from sim.silences import Silences
 from sim.slot_chaos import SlotChaos
 from sim.strangers import Strangers
@@ -132,6 +133,7 @@ class Run:
             "flush_dirty_keys": random.choice((5, 12, 40)),
             "flush_log_bytes": random.choice((500, 2000, 20000)),
             "log_retain_entries": random.choice((0, 3, 10, 100)),
+            "log_retain_bytes": Random(f"{seed}/retention").choice((0, 1000, 10_000, 1 << 28, 1 << 28)),
             "busy_reply_threshold": Random(f"{seed}/busy").choice((20, 100, 400)),
         }
         is_leaseless = has_no_leases(seed)
@@ -184,6 +186,7 @@ class Run:
         self.occasions: list[Occasions] = [
             ImageChaos(self.clients, self.chaos),
             LogChaos(self.clients, self.chaos),
+            Scrubs(self.clients, self.chaos),
             LostEntriesChaos(self.clients, self.chaos),
             Strangers(self.clients, self.chaos),
             HugeValues(self.clients, self.chaos),

@@ -220,7 +220,7 @@ def test_a_start_after_any_step_of_a_repair_finds_the_old_store_or_a_whole_one(
     flip(node.path / "log", MIDDLE)
     with monkeypatch.context() as patch:
         cuts, answered = Cuts(node, patch), node.answered
-        node.store._renew("a block had a wrong checksum when it was read")
+        node.store.rebuild("a block had a wrong checksum when it was read")
         node.execute([b"INCR", b"count"])
         assert come_to_rest(node) == [1]
     found = []
@@ -271,7 +271,7 @@ def test_a_start_after_any_step_finds_the_entries_that_a_follower_drops_or_that_
     flip(follower.path / "log", LAST)
     with monkeypatch.context() as patch:
         cuts = Cuts(follower, patch)
-        follower.store._renew("a block had a wrong checksum when it was read")
+        follower.store.rebuild("a block had a wrong checksum when it was read")
         append(follower, [Entry(Index(5), Term(3), EntryKind.NORMAL, b"")], commit=1)
         come_to_rest(follower)
     assert follower.shard.raft.forgetful
@@ -316,7 +316,7 @@ def test_a_disk_that_damages_the_copy_too_stops_the_node(node: Any, monkeypatch:
 def test_a_copy_that_is_found_damaged_by_the_drop_of_entries_costs_the_earlier_ones_too(follower: Any) -> None:
     store = follower.store
     flip(follower.path / "log", LAST)
-    store._renew("a block had a wrong checksum when it was read")
+    store.rebuild("a block had a wrong checksum when it was read")
     store.write([GroupUpdate(FIRST_SHARD_GROUP, store.group(FIRST_SHARD_GROUP).hard_state, [])])
     store.write_out()
     flip(follower.path / "log.aside-1", MIDDLE)
@@ -330,7 +330,7 @@ def test_a_copy_that_is_found_damaged_by_the_drop_of_entries_costs_the_earlier_o
 
 def test_a_node_that_is_alone_answers_what_it_has_written_before_it_stops(node: Any) -> None:
     flip(node.path / "log", MIDDLE)
-    node.store._renew("a block had a wrong checksum when it was read")
+    node.store.rebuild("a block had a wrong checksum when it was read")
     node.execute([b"INCR", b"count"])
     replies = []
     while not node.node.stopping.may_stop():
@@ -342,7 +342,7 @@ def test_a_node_that_is_alone_answers_what_it_has_written_before_it_stops(node: 
 def test_a_log_that_begins_anew_within_a_repair_does_so_in_the_old_store_too(node: Any, *, is_cleared: bool) -> None:
     group, conf = GroupId(FIRST_SHARD_GROUP + 1), ConfState(voters=(NodeId(1), NodeId(7)))
     flip(node.path / "log", MIDDLE)
-    node.store._renew("a block had a wrong checksum when it was read")
+    node.store.rebuild("a block had a wrong checksum when it was read")
     storage = new_shard(node.directory, node.store, group, conf, OpenImages(threading.RLock()))
     if is_cleared:
         storage.clear()

@@ -17,10 +17,10 @@ import pytest
 from redraft.errors import DamagedDataError
 from redraft.ids import GroupId, Index, NodeId, Term
 from redraft.raft.messages import Entry, EntryKind, HardState
-from redraft.storage.broken_records import BLOCK_BYTES
 from redraft.storage.log_records import ENTRY_HEAD, HAS_CHECKSUM
 from redraft.storage.log_store import GroupUpdate, LogStore
 from redraft.storage.salvage import open_log
+from redraft.storage.wal import BLOCK_BYTES
 
 ONE, TWO = GroupId(1), GroupId(2)
 BLOCKS = 6

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec import structs
 
 from redraft.cli.main import main
 from redraft.errors import RedraftError
@@ -17,6 +18,7 @@ from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
 from redraft.raft.messages import ConfState
 from redraft.slots import key_slot
 from redraft.storage import log_store, synced
+from redraft.storage.directory import DataDirectory
 from redraft.storage.log_store import GroupUpdate, LogStore
 
 IMAGE = Path(f"shard-{FIRST_SHARD_GROUP}") / "image"
@@ -336,3 +338,67 @@ def test_an_image_that_the_log_makes_up_for_does_not_hide_that_its_last_entry_is
     flip(max((killed / "log").glob("*.log")), 0.5)
     flip(next((killed / IMAGE).glob("*.sst")), 0.3)
     assert "they are lost" in repair(killed, "--yes")[1]
+
+
+@pytest.mark.parametrize("name", ["peers.json", "lives.json"])
+def test_corrupt_metadata_that_prevents_a_start_is_repaired(
+    directory: Path, repair: Callable[..., Any], open_node: Callable[..., Any], name: str
+) -> None:
+    (directory / name).write_bytes(b'{"2\xff')
+    (directory / "notes.txt").touch()
+    directory.chmod(0o700)
+    status, said = repair(directory, "--yes")
+    assert (status, name in said) == (0, True)
+    assert said.endswith("left in the old directory: notes.txt\n")
+    assert directory.stat().st_mode & 0o777 == 0o700
+    node = open_node(directory)
+    assert (len(keys_of(node)), node.directory.met()) == (KEYS, {})
+
+
+@pytest.mark.parametrize("flag", ["unfinished", "removed", "outdated"])
+def test_a_directory_that_a_node_refuses_is_not_called_intact(
+    tmp_path: Path, repair: Callable[..., Any], flag: str
+) -> None:
+    with DataDirectory(tmp_path / "data") as data:
+        data.become(structs.replace(data.identity, **{flag: True}))
+    status, said = repair(tmp_path / "data", "--yes")
+    assert (status, "cannot be repaired" in said) == (1, True)
+
+
+@pytest.mark.parametrize(("stale", "report", "expected"), [
+    (Path("log"), "before the image's entry", [b"1", b"2", None]),
+    (IMAGE, "lost: group 1's entries", [b"1", None, b"3"]),
+])  # fmt: skip
+def test_a_stale_log_or_image_is_repaired(
+    tmp_path: Path,
+    repair: Callable[..., Any],
+    open_node: Callable[..., Any],
+    stale: Path,
+    report: str,
+    expected: object,
+) -> None:
+    node = open_node(log_retain_entries=0)
+    node.call(b"SET", b"a", b"1")
+    node.flush()
+    node.close()
+    old = shutil.copytree(node.path / stale, tmp_path / "old")
+    node = open_node(log_retain_entries=0)
+    node.call(b"SET", b"b", b"2")
+    node.flush()
+    node.call(b"SET", b"c", b"3")
+    node.close()
+    shutil.rmtree(node.path / stale)
+    old.rename(node.path / stale)
+    status, said = repair(node.path, "--yes")
+    assert (status, report in said) == (0, True), said
+    assert open_node().call(b"MGET", b"a", b"b", b"c") == expected
+
+
+def test_a_member_whose_membership_entries_are_lost_is_not_repaired(
+    directory: Path, repair: Callable[..., Any]
+) -> None:
+    with DataDirectory(directory) as data:
+        data.remember(NodeId(2), "incarnation")
+    flip(max((directory / "log").glob("*.log")), 0.9)
+    status, said = repair(directory, "--yes")
+    assert (status, "members 1 2" in said) == (1, True)

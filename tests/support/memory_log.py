@@ -55,6 +55,10 @@ class MemoryStorage:
                 return found[:count]
         return found
 
+    def size_bytes(self, after: int, last: int) -> int:
+        """The payload bytes of the entries in (`after`, `last`]."""
+        return sum(len(entry.data) for entry in self._entries if after < entry.index <= last)
+
     def write(self, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
         """Persist what a Ready asks for."""
         if hard_state is not None:

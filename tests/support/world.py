@@ -75,6 +75,10 @@ class DictStorage:
     def shared_files(self) -> set[tuple[int, int]]:
         return set()
 
+    def log_bytes(self, after: int, last: int) -> int:
+        """The payload bytes of the stored log entries in (`after`, `last`]."""
+        return self.log.size_bytes(after, last)
+
     def compact_log(self, index: Index) -> None:
         self.log.compact(index)
 

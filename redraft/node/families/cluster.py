@@ -278,6 +278,8 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"archive-trouble", node.process.archive_trouble().encode()),
             (b"moves", len(node.config.table.moves)),
             (b"last-move-pause-us", node.config.table.last_pause_us()),
+            (b"corrupt", ", ".join(sorted(node.integrity.unrepaired)).encode()),
+            (b"corruptions-repaired", node.integrity.repaired),
         ]
     )
 

@@ -243,6 +243,8 @@ def _persistence(node: Side) -> Lines:
         **_none("aof_last_cow_size module_fork_in_progress module_fork_last_cow_size"),
         "aof_current_size": sum(side.shard.logged_bytes_since_flush for side in node.sides),
         **_none("aof_base_size aof_pending_rewrite aof_buffer_length aof_pending_bio_fsync aof_delayed_fsync"),
+        "log_retained_bytes": node.log_retention.retained_bytes(),
+        **node.integrity.statistics(),
     }
 
 
