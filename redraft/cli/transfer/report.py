@@ -101,6 +101,8 @@ def _lines(report: dict[str, Any]) -> Iterator[str]:
             yield f"{report['split-transactions']:,} of the changes were done by several shards, each for itself"
     for number, (there, here) in report.get("compared", {}).items():
         yield f"database {number}: the source has {there:,} keys, the target {here:,}"
+        if there > here and report.get("cut-over"):
+            yield "  a paused source still counts keys that have expired"
     yield from _named(report.get("undone", 0), "commands were not done", report.get("undone-commands", []))
     if report.get("earlier-failures"):
         yield f"{report['earlier-failures']:,} keys or commands failed before the import was resumed"
