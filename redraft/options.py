@@ -359,6 +359,9 @@ _LIVE = (
          "(lfu), chance or nearest expiry (ttl), among all keys or only those that expire (volatile). After an "
          "upgrade from a version that never evicted, it takes effect only once it is set with CONFIG SET.",
          volatile=True),
+    _row(MEMORY, "memory-capacity", _SIZE, "0",
+         "Memory that this process can use; the limits on large writes and replies follow from it. 0 detects it from "
+         "the machine and the cgroup. Set it when the node shares these with other programs."),
     _row(MEMORY, "disk-reserve", _SIZE, "64mb",
          "What must be free on the disks of most nodes, but at most a tenth of each: else writes that need room are "
          "refused, for a node whose disk is full stops. 0: they never are."),

@@ -114,6 +114,7 @@ class Settings:
     maxmemory_policy: str
     maxmemory_samples: int
     maxmemory_eviction_tenacity: int
+    memory_capacity: int
     node_id: int
     cluster_require_full_coverage: bool
     cluster_slot_stats_enabled: bool

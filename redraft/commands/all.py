@@ -31,6 +31,7 @@ from redraft.commands import (
     streams,
     strings,
 )
+from redraft.commands.growth import declare_growth
 from redraft.commands.table import TABLE
 
 FAMILIES = (
@@ -62,5 +63,7 @@ FAMILIES = (
     streams,
     strings,
 )
+
+declare_growth(TABLE)
 
 __all__ = ["FAMILIES", "TABLE"]

@@ -120,6 +120,15 @@ def _operations(argv: list[bytes]) -> list[_Operation]:
     return found
 
 
+def required_length(argv: list[bytes]) -> int:
+    """The length to which a BITFIELD extends its string. Raises CommandError."""
+    return _written_length(_operations(argv))
+
+
+def _written_length(operations: list[_Operation]) -> int:
+    return max([operation.field.end_byte for operation in operations if operation.name != b"get"], default=0)
+
+
 def _field(type_: bytes, place: bytes) -> _Field:
     sign = type_[:1]
     width = parse_int64(type_[1:].split(b"\0", 1)[0]) or 0
@@ -141,10 +150,10 @@ def _field(type_: bytes, place: bytes) -> _Field:
 )  # fmt: skip
 def bitfield(context: Context, argv: list[bytes]) -> Any:
     operations = _operations(argv)
-    written = [operation.field.end_byte for operation in operations if operation.name != b"get"]
-    if not written:
+    length = _written_length(operations)
+    if not length:
         return _read_all(context, argv[1], operations)
-    buffer, is_changed = grown_buffer(context, argv[1], max(written))
+    buffer, is_changed = grown_buffer(context, argv[1], length)
     replies: list[int | None] = []
     has_written = False
     for operation in operations:

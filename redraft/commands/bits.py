@@ -222,6 +222,6 @@ def _combined(operation: Callable[[int, int], int], sources: list[StringValue], 
     for start in range(0, size, SLICE_BYTES):
         stop = min(start + SLICE_BYTES, size)
         # In little-endian order, the bytes that a shorter string lacks are the leading zeros of its integer.
-        parts = [int.from_bytes(source[start:stop], "little") for source in sources]
+        parts = (int.from_bytes(source[start:stop], "little") for source in sources)
         result[start:stop] = reduce(operation, parts).to_bytes(stop - start, "little")
     return result

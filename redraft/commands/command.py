@@ -29,6 +29,7 @@ from redraft.commands.traits import (
     TRIED,
     WALKS_VALUES,
 )
+from redraft.errors import CommandError
 from redraft.levels import FIRST
 
 Reply = Any
@@ -103,6 +104,35 @@ class Kind(enum.IntEnum):
     SESSION = 2
 
 
+class Basis(enum.Enum):
+    """Which data, besides its arguments, decide how much a write allocates."""
+
+    TARGET = enum.auto()
+    """At most the key that it extends."""
+    SOURCES = enum.auto()
+    """The keys that it copies from."""
+    KEYSPACE = enum.auto()
+    """Keys that it does not name."""
+    RELOCATION = enum.auto()
+    """None; but it moves data away from a key, so the applied state says nothing about the writes behind it."""
+
+
+class Growth(NamedTuple):
+    """How to estimate a write whose size is not bounded by its request (`commands.growth`)."""
+
+    basis: Basis
+    estimate: Callable[[Any, list[bytes]], int]
+    applies: Callable[[list[bytes]], bool] | None = None
+    """Whether a call stores anything; None if all do."""
+
+    def bytes_for(self, context: Any, argv: list[bytes]) -> int:
+        """What a call would allocate in the context's database now; 0 if it would fail."""
+        try:
+            return self.estimate(context, argv) if self.applies is None or self.applies(argv) else 0
+        except CommandError:
+            return 0
+
+
 class KeyAccess(NamedTuple):
     """One use of keys: Redis's flags, and a note for people."""
 
@@ -167,6 +197,10 @@ class Command:
     blind_argc: int = 0
     """With so many arguments it is a blind write: it replaces its first key, whatever that holds, and answers OK."""
     subcommands: dict[bytes, Command] = field(default_factory=dict)
+    growth: Growth | None = None
+    """Set for writes whose size is not bounded by their request."""
+    keeps_reply: bool = field(init=False)
+    """Whether the reply is exempt from the reply limit: it is for a node, or is the only copy of removed data."""
     kind: Kind = field(init=False)
     denies_oom: bool = field(init=False)
     may_change_nothing: bool = field(init=False)
@@ -227,6 +261,8 @@ class Command:
         self.null_tells = self.reply_tells and NULL_TELLS in self.traits
         reads = MISSES in self.traits or any({"RO", "variable_flags"} & {*access.flags} for access in self.accesses())
         self.looks = self.kind is Kind.DATA_WRITE and reads
+        pops = "delete" in self.key_access and "denyoom" not in self.flags and self.group != "stream"
+        self.keeps_reply = self.internal or pops
         self.denies_oom = "denyoom" in self.flags
         self.may_change_nothing = NEEDS_KEYS in self.traits or self.changes_nothing is not None
         self.blocking = "blocking" in self.flags and self.kind is not Kind.SESSION

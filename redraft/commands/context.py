@@ -25,6 +25,7 @@ from redraft.keyspace.key_cursors import KeyCursors
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.uses import KeyspaceUses
 from redraft.keyspace.waiters import Waiter
+from redraft.resp.budget import ReplyBudget
 from redraft.resp.reply import NIL_ARRAY
 from redraft.values.value import AnyValue, StringValue, Value
 
@@ -47,6 +48,7 @@ class Context:
         "key_cursors",
         "keyspace",
         "now_ms",
+        "replies",
         "scripts",
         "seed",
         "served",
@@ -79,6 +81,8 @@ class Context:
         """Since when its client waits, if that has lost an earlier leader; else 0."""
         self.serving: bytes | None = None
         """The key that a blocked command is being tried again for: it may look at no other."""
+        self.replies = ReplyBudget()
+        """This node's limit on replies; nothing that is replicated may depend on it."""
         self.scripts: Any = None
         """Runs scripts that only read; the node's."""
         self.key_cursors: KeyCursors | None = None

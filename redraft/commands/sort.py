@@ -6,6 +6,7 @@ it is sorted by its bytes, as in Redis. Strings are compared by their bytes, not
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -15,6 +16,7 @@ from redraft.commands.context import Context
 from redraft.commands.key_finders import KeywordFinder
 from redraft.commands.table import command
 from redraft.errors import CommandError
+from redraft.resp.budget import collect
 from redraft.slots import key_slot, maybe_pattern_slot
 from redraft.values.hash import Hash
 from redraft.values.list import List
@@ -22,6 +24,9 @@ from redraft.values.set import Set
 from redraft.values.sorted_set import SortedSet
 
 _NO_DOUBLE = "ERR One or more scores can't be converted into double"
+
+ELEMENT_BYTES = 56
+"""The memory of a stored element, apart from its bytes."""
 
 _COMPLEXITY = "O(N*log(N)) where N is the number of elements; O(N) when they are not sorted."
 
@@ -37,6 +42,8 @@ class _Asked:
     descending: bool = False
     alpha: bool = False
     target: bytes | None = None
+    copies: dict[int, bytes] = field(default_factory=dict)
+    """Immutable copies of mutable strings, by identity: a string that many elements name is copied once."""
 
     @property
     def as_it_is(self) -> bool:
@@ -81,7 +88,7 @@ def _strays(argv: list[bytes]) -> bool:
     return any(maybe_pattern_slot(pattern) != key_slot(argv[1]) for pattern in patterns)
 
 
-def _followed(context: Context, pattern: bytes, element: bytes) -> bytes | None:
+def _followed(context: Context, asked: _Asked, pattern: bytes, element: bytes) -> bytes | None:
     """The string that a pattern names for an element: `#` is the element itself, `*` stands for it in a key's name, and
     `->` separates the name from a hash's field."""
     if pattern == b"#":
@@ -95,7 +102,9 @@ def _followed(context: Context, pattern: bytes, element: bytes) -> bytes | None:
     value = context.get(before + element + after)
     if arrow:
         return value.get(name) if isinstance(value, Hash) else None
-    return bytes(value) if isinstance(value, (bytes, bytearray)) else None
+    if isinstance(value, bytearray):
+        return asked.copies.get(id(value)) or asked.copies.setdefault(id(value), bytes(value))
+    return value if isinstance(value, bytes) else None
 
 
 def _elements(held: List | Set | SortedSet, *, backwards: bool) -> list[bytes]:
@@ -108,7 +117,7 @@ def _elements(held: List | Set | SortedSet, *, backwards: bool) -> list[bytes]:
 
 def _ordered(context: Context, asked: _Asked, elements: list[bytes]) -> list[bytes]:
     by = asked.by
-    weights = elements if by is None else [_followed(context, by, element) for element in elements]
+    weights = elements if by is None else [_followed(context, asked, by, element) for element in elements]
     keys: list[Any]
     if asked.alpha:
         keys = [(weight is not None, weight or b"") for weight in weights]
@@ -133,9 +142,9 @@ def _limited(asked: _Asked, size: int) -> slice:
     return slice(start, size if asked.count < 0 else min(start + asked.count, size))
 
 
-def _sorted(context: Context, argv: list[bytes], *, may_store: bool) -> Any:
-    asked = _options(argv, may_store=may_store)
-    held = context.get(argv[1])
+def _selected(context: Context, asked: _Asked, key: bytes) -> list[bytes]:
+    """The elements in order and within LIMIT, before GET is applied."""
+    held = context.get(key)
     if held is not None and not isinstance(held, (List, Set, SortedSet)):
         raise CommandError(errors.WRONG_TYPE)
     if asked.as_it_is and isinstance(held, Set) and asked.target is not None:
@@ -143,10 +152,31 @@ def _sorted(context: Context, argv: list[bytes], *, may_store: bool) -> Any:
     elements = [] if held is None else _elements(held, backwards=asked.as_it_is and asked.descending)
     if not asked.as_it_is:
         elements = _ordered(context, asked, elements)
-    elements = elements[_limited(asked, len(elements))]
+    return elements[_limited(asked, len(elements))]
+
+
+def stored_bytes(context: Context, argv: list[bytes]) -> int:
+    """The size of the list that a SORT would store, without building it. Raises CommandError."""
+    asked = _options(argv, may_store=True)
+    if asked.target is None:
+        return 0
+    if asked.start <= 0 and asked.count < 0:  # all elements are stored, so their order does not matter
+        asked.by, asked.target = b"nosort", None
+    elements = Counter(_selected(context, asked, argv[1]))
+    return sum(
+        uses * count * (ELEMENT_BYTES + len(_followed(context, asked, pattern, element) or b""))
+        for pattern, uses in Counter(asked.patterns or [b"#"]).items()
+        for element, count in elements.items()
+    )
+
+
+def _sorted(context: Context, argv: list[bytes], *, may_store: bool) -> Any:
+    asked = _options(argv, may_store=may_store)
+    elements = _selected(context, asked, argv[1])
     found: list[bytes | None] = list(elements)
     if asked.patterns:
-        found = [_followed(context, pattern, element) for element in elements for pattern in asked.patterns]
+        values = (_followed(context, asked, pattern, element) for element in elements for pattern in asked.patterns)
+        found = collect(context.replies, values) if asked.target is None else list(values)
     if asked.target is None:
         return found
     context.delete(asked.target)

@@ -151,6 +151,11 @@ class _Query:
         held = context.collection(self.key, SortedSet)
         return [] if held is None else held.members_in(self._span(held), self._backwards)
 
+    def count(self, context: Context) -> int:
+        """Their number. Raises WRONGTYPE."""
+        held = context.collection(self.key, SortedSet)
+        return 0 if held is None else len(self._span(held))
+
     def _span(self, held: SortedSet) -> range:
         return _limited(self._range.span(held), self._offset, self._count, self._backwards)
 
@@ -221,6 +226,11 @@ def zrevrangebylex(context: Context, argv: list[bytes]) -> Any:
 def zrangestore(context: Context, argv: list[bytes]) -> Any:
     pairs = list(_Query(argv, 2, scores_allowed=False).pairs(context))
     return store(context, argv[1], pairs)
+
+
+def count_stored(context: Context, argv: list[bytes]) -> int:
+    """How many members a ZRANGESTORE would store. Raises CommandError."""
+    return _Query(argv, 2, scores_allowed=False).count(context)
 
 
 def store(context: Context, key: bytes, pairs: list[Pair]) -> int:

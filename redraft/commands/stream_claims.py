@@ -18,6 +18,7 @@ from redraft.commands.streams import shown
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.integers import INT64_MAX
+from redraft.resp.budget import TOO_LARGE_AFTER_WRITE, ReplyBuilder
 from redraft.resp.reply import NIL_ARRAY
 from redraft.values.pending import Pending
 from redraft.values.stream_groups import Group
@@ -121,7 +122,7 @@ def xclaim(context: Context, argv: list[bytes]) -> Any:
     before = group.last_id, len(group.pending)
     group.last_id = max(group.last_id, last_id)
     consumer = argv[3]
-    claimed: list[Any] = []
+    claimed = ReplyBuilder(context.replies, is_measured=len(numbers) > 1)
     for number in numbers:
         pending = group.pending.get(number)
         fields = stream.maybe_entry(number)
@@ -142,7 +143,7 @@ def xclaim(context: Context, argv: list[bytes]) -> Any:
         group.assign(number, Pending(consumer, delivered_ms, count))
         claimed.append(show_id(number) if b"justid" in words else shown((number, fields)))
     context.db.changes += bool(claimed) or (group.last_id, len(group.pending)) != before
-    return claimed
+    return claimed.finish(TOO_LARGE_AFTER_WRITE)
 
 
 @_of_one(

@@ -21,6 +21,7 @@ from redraft.commands.stream_arguments import (
 from redraft.commands.streams import shown
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
+from redraft.resp.budget import TOO_LARGE_AFTER_WRITE, ReplyBuilder
 from redraft.resp.reply import NIL_ARRAY, OK, PairMap
 from redraft.values.pending import Pending
 from redraft.values.stream import Stream
@@ -184,7 +185,7 @@ def xgroup_delconsumer(context: Context, argv: list[bytes]) -> Any:
 def xreadgroup(context: Context, argv: list[bytes]) -> Any:
     asked = reading(context, argv, in_group=True)
     assert asked.group is not None
-    found = PairMap()
+    found = ReplyBuilder(context.replies, is_measured=len(asked.keys) > 1)
     for key, after in zip(asked.keys, asked.after, strict=True):
         stream = context.collection(key, Stream)
         if stream is None:
@@ -201,8 +202,8 @@ def xreadgroup(context: Context, argv: list[bytes]) -> Any:
             found.append((key, _deliver(context, stream, group, asked)))
         else:
             found.append((key, _deliver_again(context, stream, group, asked, after)))
-    if found:
-        return found
+    if streams := found.finish(TOO_LARGE_AFTER_WRITE):
+        return PairMap(streams)
     if asked.block_ms is None:
         return NIL_ARRAY
     return context.wait(asked.keys, asked.argv, Stream.type_name, asked.block_ms, needs_key=True)

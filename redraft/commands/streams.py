@@ -14,6 +14,7 @@ from redraft.commands.key_finders import StreamsFinder
 from redraft.commands.stream_arguments import BLOCKED_COUNT, addition, interval, reading, strict_id
 from redraft.commands.table import command
 from redraft.errors import CommandError
+from redraft.resp.budget import TOO_LARGE, ReplyBuilder
 from redraft.resp.reply import NIL_ARRAY, OK, PairMap
 from redraft.values.stream import Entry, Stream
 from redraft.values.stream_node import MAX_ID, show_id
@@ -203,15 +204,16 @@ def xrevrange(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def xread(context: Context, argv: list[bytes]) -> Any:
     asked = reading(context, argv, in_group=False)
-    found = PairMap()
+    reply = ReplyBuilder(context.replies, is_measured=len(asked.keys) > 1)
     for key, after in zip(asked.keys, asked.after, strict=True):
         stream = context.collection(key, Stream)
         if stream is None or stream.top_id <= after:
             continue
         count = asked.most or (0 if context.serving is None else BLOCKED_COUNT)
-        found.append((key, shown_all(stream.walk(after + 1, MAX_ID), count)))
-    if found:
-        return found
+        if not reply.append((key, shown_all(stream.walk(after + 1, MAX_ID), count))):
+            break
+    if found := reply.finish(TOO_LARGE):
+        return PairMap(found)
     if asked.block_ms is None:
         return NIL_ARRAY
     return context.wait(asked.keys, asked.argv, Stream.type_name, asked.block_ms)

@@ -15,6 +15,7 @@ from redraft.commands.expiry import expire_options, seconds_or_ms
 from redraft.commands.joined import Joined
 from redraft.commands.table import command
 from redraft.errors import CommandError
+from redraft.resp.budget import collect
 from redraft.resp.reply import OK
 from redraft.values.value import StringValue
 
@@ -188,7 +189,9 @@ def getex(context: Context, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def mget(context: Context, argv: list[bytes]) -> Any:
     values = [context.get(key) for key in argv[1:]]
-    return [bytes(value) if isinstance(value, (bytes, bytearray)) else None for value in values]
+    if _PLAIN.issuperset(map(type, values)):
+        return values
+    return collect(context.replies, (bytes(each) if isinstance(each, (bytes, bytearray)) else None for each in values))
 
 
 def _mset_events(call: Call) -> None:

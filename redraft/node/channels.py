@@ -16,6 +16,7 @@ Invariant (`check`): a session has subscriptions exactly while it listens to som
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
@@ -25,11 +26,14 @@ from redraft.glob import Matcher, matcher
 from redraft.node.message_order import Host, MessageOrder
 from redraft.node.peers import Published
 from redraft.node.subscriptions import KINDS, NAMED, PATTERN, SHARD, ChannelKind, Subscriptions
+from redraft.resp.budget import ReplyBudget
 from redraft.resp.encoder import encode
 from redraft.resp.reply import Push
 
 if TYPE_CHECKING:
     from redraft.node.session import Session
+
+log = logging.getLogger("redraft.node")
 
 
 def kind_of(command: Command) -> ChannelKind:
@@ -40,8 +44,9 @@ def kind_of(command: Command) -> ChannelKind:
 class Channels:
     """The channels of one node."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: Host, replies: ReplyBudget) -> None:
         self._node = node
+        self._replies = replies
         self._listeners: dict[ChannelKind, dict[bytes, dict[Session, None]]] = {kind: {} for kind in KINDS}
         """The sessions that listen to each channel, by kind and channel, in order of arrival."""
         self._matchers: dict[bytes, Matcher] = {}
@@ -120,9 +125,20 @@ class Channels:
             for pattern, matches in self._matchers.items():
                 if matches(channel):
                     listeners = self._listeners[PATTERN][pattern]
-                    self._deliver(listeners, Push([PATTERN.message, pattern, channel, message]))
+                    # Each pattern needs its own copy of the message.
+                    if self._replies.admits(next(iter(listeners)), len(channel) + len(message)):
+                        self._deliver(listeners, Push([PATTERN.message, pattern, channel, message]))
+                    else:
+                        self._disconnect(listeners)
                     count += len(listeners)
         return count
+
+    def _disconnect(self, listeners: dict[Session, None]) -> None:
+        """Close subscribers that would otherwise miss a message without noticing."""
+        for session in listeners:
+            if not session.killed:
+                log.warning("client %s is closed: its messages do not fit in this node's memory", session.address)
+                self._node.desk.hang_up(session)
 
     def _deliver(self, listeners: dict[Session, None], message: Push) -> None:
         encoded: dict[int, bytes] = {}

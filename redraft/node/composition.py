@@ -52,6 +52,7 @@ from redraft.node.log_damage import LogRepair
 from redraft.node.members import Members
 from redraft.node.membership import Membership
 from redraft.node.memory import Memory
+from redraft.node.memory_limits import MemoryLimits
 from redraft.node.moving import Moving
 from redraft.node.node import Node
 from redraft.node.notifications import Notifications
@@ -86,6 +87,7 @@ from redraft.node.switch import Switch
 from redraft.node.turns import Turns
 from redraft.node.wall_clocks import WallClocks
 from redraft.node.watches import Watches
+from redraft.node.write_quota import WriteQuota
 from redraft.raft.config import RaftConfig
 from redraft.raft.log import LogStorage
 from redraft.raft.member import RaftNode
@@ -136,7 +138,8 @@ def new_node(settings: Settings, clock: Clock, random: Random, table: CommandTab
     node.spreads = Spreads(node)
     node.pools = Pools(node)
     node.slices = Slices(clock, node.desk)
-    node.channels = Channels(node)
+    node.limits = MemoryLimits(settings)
+    node.channels = Channels(node, node.limits.replies)
     node.busy = Busy(node)
     node.seen_scripts = SeenScripts(node)
     node.incoming = Incoming(node)
@@ -312,6 +315,8 @@ def _join_in(node: Node, side: Side) -> None:
 def _add_shard(node: Side, shard: Shard, storage: ShardStorage) -> None:
     """Give a side its shard, and make the parts that need the shard."""
     node.shard = shard
+    node.limits.add_shard(shard)
+    shard.trial.quota = node.quota = WriteQuota(node.settings, node.limits, node.room, shard)
     node.replica = Replica(node, shard, storage)
     node.watches = Watches(shard.keyspace, node.table)
     node.blocking = Blocking(node)

@@ -23,6 +23,7 @@ from redraft.node.resolver import Resolver, Where
 from redraft.node.session import NO_REPLY, Session
 from redraft.node.split import Queued, Split
 from redraft.node.watches import Watches
+from redraft.node.write_quota import Verdict, WriteQuota
 from redraft.resp.reply import NIL_ARRAY
 from redraft.settings import Settings
 from redraft.shard.batch import NEVER_MS, Batch, Transaction, TransactionStep
@@ -35,6 +36,7 @@ class Host(Protocol):
 
     channels: Channels
     observer: Observer
+    quota: WriteQuota
     settings: Settings
     shard: Shard
     watches: Watches
@@ -138,7 +140,7 @@ class Exec:
     def _step_reply(self, session: Session, command: Command, argv: list[bytes]) -> Any:
         """Run a session command that is a step of a transaction. Returns its reply."""
         reply = self._router.session_reply(session, command, argv, None, in_transaction=True)
-        return None if reply is NO_REPLY else reply
+        return None if reply is NO_REPLY else self._host.shard.executor.limited(command, session, reply)
 
     def _execute_here(
         self,
@@ -159,7 +161,11 @@ class Exec:
                     answer = partial(_same, reply)
                 steps.append(TransactionStep(None, argv, session.database, answer))
             self._router.show(session, command, argv)
-        transaction = Transaction(steps, watched, until_ms)
+        is_metered = False
+        if any(command.growth for command, _ in queued):
+            calls = [(step.command, step.argv, step.database) for step in steps if step.command is not None]
+            is_metered = host.quota.admit(calls, may_wait=False) is Verdict.TRY
+        transaction = Transaction(steps, watched, until_ms, is_metered)
         shard = host.shard
         if (watched and shard.batch.tried) or any(
             step.command is not None and step.command.kind is Kind.DATA_WRITE for step in steps

@@ -49,6 +49,7 @@ class Node(Side):
 
     def begin_tick(self) -> None:
         """Look at the clock, and do what has come due."""
+        self.limits.replies.reset()
         self.raft_clock.wake()
         self.now_ms = self.clock.now_ms()
         now_ns = self.clock.monotonic_ns()

@@ -48,6 +48,7 @@ from redraft.node.log_retention import LogRetention
 from redraft.node.members import Members
 from redraft.node.membership import Membership
 from redraft.node.memory import Memory
+from redraft.node.memory_limits import MemoryLimits
 from redraft.node.migrating import Carrier, NoCarrier
 from redraft.node.moving import Moving
 from redraft.node.notifications import Notifications
@@ -82,6 +83,7 @@ from redraft.node.stopping import ShutdownRequest, Stopping
 from redraft.node.turns import Turns
 from redraft.node.wall_clocks import WallClocks
 from redraft.node.watches import Watches
+from redraft.node.write_quota import WriteQuota
 from redraft.often import Often
 from redraft.settings import Settings
 from redraft.shard.shard import Shard
@@ -110,6 +112,7 @@ class Parts:
     spreads: Spreads
     pools: Pools
     turns: Turns
+    limits: MemoryLimits
     wall_clocks: WallClocks
 
     # Data that are replicated; made when the groups are (`composition.add_groups`): `shard`, `replica`, `blocking`,
@@ -123,6 +126,7 @@ class Parts:
     notifications: Notifications
     reaper: Reaper
     replica: Replica
+    quota: WriteQuota
     room: Room
     shard: Shard
     stopping: Stopping

@@ -109,6 +109,7 @@ class Room:
         if self.over_bytes and len(host.sides) > 1:
             self._share(used)
         under_way = sum(batch.logged_bytes for batch in host.shard.unapplied()[:-1])
+        left -= sum([batch.inflow_bytes for batch in host.shard.unapplied()])
         self.left_bytes = max(0, (left + evictable) // MOST_GROWTH - under_way)
 
     def _share(self, used: int) -> None:

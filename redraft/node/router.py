@@ -30,6 +30,7 @@ from redraft.node.permission import OutdatedPermissionError, Permission, Right
 from redraft.node.resolver import HTTP, Resolved, Where
 from redraft.node.session import NO_REPLY, ReplyMode, Session
 from redraft.node.turns import PIECE_BYTES, walk_ns
+from redraft.node.write_quota import Verdict, WriteQuota
 from redraft.resp.encoder import encode, encode_all, encode_error, encode_errors
 from redraft.resp.reply import QUEUED
 from redraft.shard.batch import Batch
@@ -43,6 +44,7 @@ if TYPE_CHECKING:
     from redraft.node.busy import Busy
     from redraft.node.desk import Desk
     from redraft.node.leadership import Leadership
+    from redraft.node.memory_limits import MemoryLimits
     from redraft.node.observer import Observer
     from redraft.node.pause import Pause
     from redraft.node.reaper import Reaper
@@ -125,10 +127,12 @@ class Host(Protocol):
     front: Front
     is_stirred: bool
     leadership: Leadership
+    limits: MemoryLimits
     observer: Observer
     often: Often
     pause: Pause
     plain: bool
+    quota: WriteQuota
     reaper: Reaper
     resolver: Resolver
     room: Room
@@ -211,6 +215,11 @@ class Router:
                             session.out.append(encode(replies[0], session.protocol))
                         continue
                     if kind is WRITE and not (command.denies_oom and shard.batch.logged_bytes >= room.left_bytes):
+                        if command.growth is not None:
+                            if self._write(session, command, argv):
+                                continue
+                            session.backlog.extend(commands[position - 1 :])
+                            return
                         batch = shard.batch
                         shard.add_write(session.segment_for(batch), command, argv, session.database)
                         turns.charge(command)
@@ -284,6 +293,10 @@ class Router:
                 node.stir()
             if command.denies_oom and shard.batch.logged_bytes + len(packed) >= node.room.left_bytes:
                 return False
+            if command.growth is not None:
+                calls = [(command, argv, session.database) for argv in commands[: node.turns.most(command)]]
+                if node.quota.admit(calls, may_wait=True) is not Verdict.LOG:
+                    return False
             if size > 1 and size > (most := node.turns.most(command)):
                 session.backlog.extend(commands[most:])
                 node.turns.rest(session)
@@ -350,6 +363,8 @@ class Router:
         if session.blocked is not None or session.closed or turns.rests(session):
             return
         turns.begin()
+        if session.is_guest and session.out:  # its replies pile up over several ticks, until its request is done
+            self._node.limits.replies.unmetered_bytes = 0
         session.arrival = max(session.arrival, session.backlog_arrival)
         if session.backlog:
             commands = list(session.backlog)
@@ -431,9 +446,12 @@ class Router:
             (self._write if command.kind is Kind.DATA_WRITE else self._read)(session, command, argv)
             return True
         elif command.blocks(argv):
+            if command.growth and (error := node.quota.admit_blocking(command, argv, session.database)):
+                return self.act(session, Resolved(Where.REFUSED, command, error), argv, permission)
             node.blocking.start(session, command, argv)
         elif command.kind is Kind.DATA_WRITE:
-            self._write(session, command, argv)
+            if not self._write(session, command, argv):
+                return False
         else:
             self._read(session, command, argv)
         self.show(session, command, argv)
@@ -475,16 +493,25 @@ class Router:
         session.end_multi()
         return errors.exec_aborted_by(error)
 
-    def _write(self, session: Session, command: Command, argv: list[bytes]) -> None:
+    def _write(self, session: Session, command: Command, argv: list[bytes]) -> bool:
+        """Put a write into the open batch. Returns False if it must wait for the session's earlier writes."""
         node = self._node
         batch = node.shard.batch
-        if command.tried:
+        verdict = Verdict.LOG
+        if command.growth is not None:
+            verdict = node.quota.admit([(command, argv, session.database)], may_wait=bool(session.segments))
+        if verdict is Verdict.WAIT:
+            return False
+        if verdict is Verdict.TRY:
+            node.shard.add_metered(session.taker_of(batch), command, argv, session.database)
+        elif command.tried:
             node.shard.add_tried(session.taker_of(batch), command, [argv], session.database)
         else:
             node.shard.add_write(session.taker_of(batch), command, argv, session.database)
         node.turns.charge(command, walk_ns(node.shard.keyspace, session, command, argv))
         if node.watches.watchers:
             node.watches.on_batched(command, argv, session.database, batch)
+        return True
 
     def _read(self, session: Session, command: Command, argv: list[bytes]) -> None:
         shard = self._node.shard

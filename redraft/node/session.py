@@ -348,6 +348,10 @@ class Session:
             size += sum(sum(map(len, argv)) for argv in self.backlog) + sum(map(len, self.unread))
         return size
 
+    def owed_bytes(self) -> int:
+        """The size of its encoded replies that were not handed to the connection yet."""
+        return sum(map(len, self.out)) + sum([sum(map(len, segment.parts)) for segment in self.segments])
+
     def is_owed(self) -> bool:
         """Whether replies to what it has sent are still to come, and none of them waits for what may never come."""
         comes = self.blocked is not None and self.blocked.kind not in MAY_NOT_COME

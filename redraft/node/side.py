@@ -29,7 +29,7 @@ SHARED = (
     "founding", "front", "incoming", "input", "jobs", "loading", "log_repair", "members", "membership", "memory",
     "now_ms", "observer", "often", "pause", "peers", "placing", "plain", "pools", "process", "random", "receive",
     "resting", "run_id", "seen_scripts", "settings", "shutdown_requested", "slices", "slot_map", "spreads",
-    "integrity", "log_retention", "started_ns", "statistics", "steady_ms", "table", "turns", "wall_clocks",
+    "integrity", "limits", "log_retention", "started_ns", "statistics", "steady_ms", "table", "turns", "wall_clocks",
 )  # fmt: skip
 """The attributes that a side shares with its node from the beginning."""
 SHARED_LATER = ("changes", "config", "eviction_hold", "liveness", "pace", "stopping")

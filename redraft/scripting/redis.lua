@@ -8,6 +8,7 @@ local byte, sub = string.byte, string.sub
 -- The kinds that the host answers beside a text, where that text is not a plain string reply.
 local STATUS, ERROR, OWN_ERROR, STOP = 1, 2, 3, private.STOP
 local MANY = 50 -- from here on words cross the border as one string and their lengths
+local MAX_BLIND_BYTES = 4096 -- a larger write goes to the host, which may refuse it for lack of memory
 
 local redis = private.add('redis', {
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
@@ -32,7 +33,7 @@ local function ask(one, many, ...)
     end
   end
   if count == 0 then return 'ERR Please specify at least one argument for this redis lib call', OWN_ERROR end
-  local words, sizes = {...}, {}
+  local words, sizes, total = {...}, {}, 0
   for i = 1, count do
     local word = words[i]
     if type(word) == 'number' then
@@ -41,8 +42,9 @@ local function ask(one, many, ...)
     elseif type(word) ~= 'string' then
       return 'ERR Lua redis lib command arguments must be strings or integers', OWN_ERROR
     end
-    sizes[i] = #word
+    sizes[i], total = #word, total + #word
   end
+  if total > private.MAX_EXPORT_BYTES then return 'OOM the arguments exceed half of lua-memory-limit', OWN_ERROR end
   if count < MANY then return one(place, unpack(words, 1, count)) end
   return many(place, concat(words), concat(sizes, ' '))
 end
@@ -68,7 +70,8 @@ local function caller(raises)
   return function(...)
     local count, a, b, c, d = select('#', ...), ...
     local place, blind = private.place, private.blind
-    if blind and blind[a] and count == 3 and place > private.asker and type(b) == 'string' and type(c) == 'string' then
+    if blind and blind[a] and count == 3 and place > private.asker and type(b) == 'string' and type(c) == 'string'
+      and #b + #c <= MAX_BLIND_BYTES then
       keep(place, b, c)
       return {ok = 'OK'}
     end

@@ -100,6 +100,21 @@ local function put(value, depth)
   parts[at + 2], parts[at + 3] = ARRAY, size
 end
 
+-- Appends a reply to `parts`. Lua holds a repeated string once, but each occurrence is copied on its way out.
+local function put_reply(value)
+  local before, size = count, 0
+  put(value, 0)
+  for i = before + 1, count do
+    local part = parts[i]
+    if type(part) == 'string' then size = size + #part end
+  end
+  if size > private.MAX_EXPORT_BYTES then
+    count = before
+    put({err = 'ERR the script was executed, but its reply exceeds half of lua-memory-limit'}, 0)
+  end
+  return size
+end
+
 local function take(from)
   local last = from + AT_ONCE - 1
   return unpack(parts, from, last < count and last or count)
@@ -119,7 +134,7 @@ local function answer()
     if type(text) == 'string' and rawget(value, 'err') == nil then return STATUS_ALONE, text end
   end
   parts, count = {false, false, false, false, false, false, false, false}, 0 -- has room for a short answer
-  put(value, 0)
+  put_reply(value)
   return PARTS, count, take(1)
 end
 
@@ -187,8 +202,10 @@ local function run_series(script, is_function, calls, key_count, width, most_kb,
     local kind = type(value)
     if kind == 'table' and rawget(value, 'ok') == 'OK' and rawget(value, 'err') == nil then
       value = true
-    elseif kind ~= 'string' and kind ~= 'number' then
-      put(value, 0)
+    elseif kind == 'string' then
+      most_kb = most_kb - #value / 1024
+    elseif kind ~= 'number' then
+      most_kb = most_kb - put_reply(value) / 1024
       value = false
     end
     answers[place], before = value, before + width

@@ -25,6 +25,7 @@ from typing import Any, NamedTuple
 from lupa.lua51 import LuaMemoryError, LuaRuntime
 
 from redraft.errors import CommandError
+from redraft.resp.budget import reply_bytes
 from redraft.resp.reply import OK, Status
 from redraft.scripting.bytecode import TooComplex, mended
 from redraft.scripting.host import Host
@@ -115,6 +116,7 @@ class State:
             {
                 b"HERE": HERE,
                 b"INTERVAL": INTERVAL,
+                b"MAX_EXPORT_BYTES": memory_limit // 2,
                 b"STEPS": PATTERN_STEPS,
                 b"STOP": _STOP,
                 b"step": self._step,
@@ -344,6 +346,8 @@ class State:
             return self._text(reply.text, _STATUS)
         if kind is CommandError:
             return self._text(error_text(reply), _ERROR)
+        if not self._has_room(reply_bytes(reply)):
+            return OUT_OF_MEMORY, _STOP
         self._runtime.set_max_memory(0)
         try:
             value = to_lua(reply, self._protocol, self._table)

@@ -47,7 +47,7 @@ from redraft.node.side import Side
 from redraft.node.stopping import ShutdownRequest
 from redraft.option_kinds import OptionError
 from redraft.raft.messages import ConfState, SnapshotMeta
-from redraft.server import garbage, supervisor
+from redraft.server import capacity, garbage, supervisor
 from redraft.server.archive import Archive
 from redraft.server.callers import listen_for_members
 from redraft.server.certificates import Certificates
@@ -192,6 +192,8 @@ class App:
         if complete_recovery(directory, store, images):
             log.warning("the recovery that was begun is complete: this node is a cluster of its own")
         node = new_node(settings, SystemClock(), self._random, TABLE)
+        node.limits.machine_bytes = capacity.machine_bytes()
+        node.limits.address_space_bytes = capacity.address_space_bytes()
         self._process = node.process = SystemProcess(settings, images, store, persistence, empty_bytes)
         logs = {group: _group_log(store, group, identity) for group in (CONFIG_GROUP, *storages)}
         node.cluster = Cluster(identity.cluster_id, settings.cluster_secret, settings.requirepass)

@@ -12,12 +12,16 @@ from collections.abc import Callable
 from itertools import islice
 
 from redraft.node.node import Node
+from redraft.node.session import Session
+from redraft.resp.budget import GUARANTEED_BYTES
 from redraft.server.connection import AGAIN, Connection
 
 log = logging.getLogger("redraft.server")
 
 SEND_PIECES = 64
 """Pieces of unsent replies that are handed to the system at once."""
+CHECK_BYTES = 1 << 20
+"""The total of unsent replies is checked each time that this much was added."""
 UNAUTHENTICATED_UNSENT_BYTES = 1024
 """As Redis's REPLY_BUFFER_SIZE_UNAUTHENTICATED_CLIENT (CVE-2025-21605)."""
 
@@ -33,6 +37,9 @@ class Writer:
         self._wake = wake
         self._epoll = epoll
         self._close = close
+        self._backlogged: set[Session] = set()
+        """The clients that may have more than `GUARANTEED_BYTES` unsent."""
+        self._unchecked_bytes = 0
 
     def send_all(self) -> None:
         """Send what is ready: one call of the system a connection. Flat, since every reply passes here."""
@@ -95,6 +102,24 @@ class Writer:
         connection.unsent_bytes += len(data)
         self.watch(connection, connection.watching | select.EPOLLOUT)
         self.check_output_limit(connection)
+        if connection.unsent_bytes > GUARANTEED_BYTES:
+            self._backlogged.add(connection.session)
+            self._unchecked_bytes += len(data)
+            if self._unchecked_bytes >= CHECK_BYTES:
+                self._enforce_total_limit()
+
+    def _enforce_total_limit(self) -> None:
+        """Close the clients with the most unsent replies until the rest take at most twice the reply limit."""
+        self._unchecked_bytes = 0
+        self._backlogged = {each for each in self._backlogged if not each.closed and each.transport.unsent}
+        connections = sorted((each.transport for each in self._backlogged), key=lambda each: each.unsent_bytes)
+        excess = sum([each.unsent_bytes for each in connections]) - 2 * self._node.limits.replies.limit_bytes()
+        while excess > 0:
+            largest = connections.pop()
+            excess -= largest.unsent_bytes
+            text = "client %s is closed: its %d bytes of unread replies do not fit in this node's memory"
+            self._node.often.warning(log, largest.session.host, text, largest.session.address, largest.unsent_bytes)
+            self._close(largest)
 
     def go_on(self, connection: Connection) -> None:
         """Go on sending what the socket did not take before."""

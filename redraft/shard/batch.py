@@ -52,6 +52,8 @@ class Transaction(NamedTuple):
     and the reply is a null array."""
     until_ms: int = NEVER_MS
     """When the first watched key expires: an entry of that time or later does not execute the transaction either."""
+    is_metered: bool = False
+    """Whether its writes may not fit in memory. It is then tried, and discarded whole if they do not."""
 
 
 class Repetition(NamedTuple):
@@ -112,9 +114,11 @@ class Batch:
         "applied",
         "data",
         "database",
+        "expected_bytes",
         "expiring",
         "fragments",
         "index",
+        "inflow_bytes",
         "is_early",
         "is_urgent",
         "items",
@@ -126,6 +130,8 @@ class Batch:
         "logged",
         "logged_bytes",
         "owners",
+        "relocates",
+        "reserved_bytes",
         "term",
         "touched",
         "trial_ns",
@@ -159,6 +165,11 @@ class Batch:
         self.tried: list[Tried] = []
         """The items that must be tried before the batch can be logged."""
         self.expiring: list[Expiring] = []
+        self.reserved_bytes = self.expected_bytes = self.inflow_bytes = 0
+        """Estimates (`node.write_quota`): the growth from admitted writes, the growth from writes that are still to be
+        tried, and how much both can add to a single key."""
+        self.relocates = False
+        """Whether its writes may move data of any size from one key to another."""
         self.trial_ns = 0
         """How long the trial is expected to take, by what its commands have taken so far."""
         self.touched: KeyspaceTrial | None = None
@@ -211,18 +222,32 @@ class Batch:
         self.joins = None
         if self.items:
             last = self.items[-1]
-            if last.command is command and last.database == database:
+            if last.command is command and last.database == database and not (self.tried and self._ends_metered()):
                 last.argvs.extend(argvs)
                 last.takers.append((owner, len(argvs)))
                 return
         self.items.append(Run(command, argvs, database, [(owner, len(argvs))]))
+
+    def _ends_metered(self) -> bool:
+        """Whether the last item was added by `add_metered`: no other call may join it."""
+        command = self.items[-1].command
+        return self.tried[-1].item == len(self.items) - 1 and isinstance(command, Command) and not command.tried
+
+    def add_metered(self, owner: Any, command: Command, argv: list[bytes], database: int) -> None:
+        """Put a write last that is logged only if its trial shows that it fits in memory."""
+        self.joins = None
+        self.items.append(Run(command, [argv], database, [(owner, 1)]))
+        self._try_last()
+        self.writes += 1
+        self.logged_bytes += sum(map(len, argv))
 
     def add_transaction(self, owner: Any, transaction: Transaction, argv: list[bytes], database: int) -> None:
         """Put a transaction last; its writes are logged between MULTI and EXEC."""
         self._add(owner, transaction, [argv], database)
         writes = [s for s in transaction.steps if s.command is not None and s.command.kind is Kind.DATA_WRITE]
         is_after_scripts = bool(self.tried and transaction.watched)
-        if is_after_scripts or any(step.command is not None and step.command.tried for step in writes):
+        has_scripts = any(step.command is not None and step.command.tried for step in writes)
+        if is_after_scripts or has_scripts or transaction.is_metered:
             self._try_last()
             self.logged_bytes += sum(len(word) for step in writes for word in step.argv)
             self.writes += len(writes)
@@ -278,6 +303,7 @@ class Batch:
         return taken
 
     def _try_last(self) -> None:
+        self.relocates = True
         self.tried.append(Tried(len(self.items) - 1, len(self.fragments), self.database))
         self.fragments.append(b"")
 

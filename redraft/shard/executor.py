@@ -21,10 +21,12 @@ from __future__ import annotations
 import logging
 from collections import deque
 from collections.abc import Callable
+from functools import partial
+from operator import length_hint
 from random import Random
 
 from redraft.commands import errors
-from redraft.commands.command import Command, Kind, Reply
+from redraft.commands.command import Basis, Command, Kind, Reply
 from redraft.commands.context import STILL_WAITING, Context
 from redraft.commands.events import Event
 from redraft.commands.table import CommandTable
@@ -33,6 +35,8 @@ from redraft.errors import CommandError, StorageError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.uses import KeyspaceUses
 from redraft.keyspace.waiters import Place, Waiter
+from redraft.resp.budget import TOO_LARGE, TOO_LARGE_AFTER_WRITE, ReplyBudget, reply_bytes
+from redraft.resp.reply import OK
 from redraft.shard.batch import Batch, Takers, Transaction
 from redraft.shard.entry import EntryHeader, LoggedRun
 from redraft.shard.error_counts import ErrorCounts
@@ -131,6 +135,10 @@ class Executor:
             self.witness.leave()
         self.witness = None if hear is None else Witness(self.keyspace, hear, sees_misses=misses)
 
+    def limit_replies(self, budget: ReplyBudget) -> None:
+        """Charge all replies to `budget` from now on."""
+        self.read_context.replies = self.write_context.replies = budget
+
     def note_uses(self, uses: KeyspaceUses | None) -> None:
         """Record in `uses` all keys that are used from now on; None stops the recording."""
         self.uses = self.read_context.uses = self.write_context.uses = uses
@@ -149,6 +157,8 @@ class Executor:
 
     def _write(self, command: Command, argvs: list[list[bytes]], database: int, takers: Takers) -> list[Reply]:
         context = self.write_context
+        if command.growth is not None and command.growth.basis is not Basis.RELOCATION and self.keyspace.graveyard:
+            self._free_ahead(command, argvs, database)
         if not self.keyspace.waiters or context.in_transaction:
             return self._run(context, command, argvs, database, takers)
         replies: list[Reply] = []
@@ -156,6 +166,14 @@ class Executor:
             replies += self._run(context, command, [argv], database, [(taker_of(takers, position), 1)])
             self._serve()
         return replies
+
+    def _free_ahead(self, command: Command, argvs: list[list[bytes]], database: int) -> None:
+        """Free about as much garbage as some writes will allocate. Otherwise a loop that overwrites one key with large
+        copies outruns lazy freeing."""
+        context = self.write_context
+        if command.growth is not None and self.keyspace.trial is None and database < self.keyspace.limit:
+            context.select(database)
+            self.keyspace.graveyard.bury(sum([command.growth.bytes_for(context, argv) for argv in argvs]) // 8)
 
     def _run(
         self, context: Context, command: Command, argvs: list[list[bytes]], database: int, takers: Takers
@@ -184,6 +202,11 @@ class Executor:
             except Exception as error:  # noqa: BLE001 - see the module's docstring
                 together = [self.failed(command, argvs[0], error)] * len(argvs)
             if together is not None:
+                if not context.writes:  # the bulk forms of writes answer OK or numbers
+                    context.replies.unmetered_bytes -= sum(map(length_hint, together))
+                    if context.replies.unmetered_bytes < 0:
+                        owners = [owner for owner, count in takers for _ in range(count)]
+                        together = list(map(partial(self.limited, command), owners, together))
                 if self.counts_calls:
                     ended = monotonic_ns() - first
                     command.calls += len(argvs)
@@ -201,7 +224,16 @@ class Executor:
         refusals: list[str] = []
         for argv in argvs:
             try:
-                replies.append(handler(context, argv))
+                reply = handler(context, argv)
+                if type(reply) is not int and reply is not OK and reply is not None:
+                    size = len(reply) if type(reply) is bytes else _size(command, reply)
+                    budget = context.replies
+                    budget.unmetered_bytes -= size
+                    if budget.unmetered_bytes < 0 and not (
+                        command.keeps_reply or budget.charge(taker_of(takers, len(replies)), size)
+                    ):
+                        raise _too_large(command)
+                replies.append(reply)
             except CommandError as error:
                 error.__traceback__ = None  # its frames would hold it in a cycle
                 replies.append(error)
@@ -228,6 +260,12 @@ class Executor:
         if self.uses is not None:
             note(self.uses, context, command, argvs)
         return replies
+
+    def limited(self, command: Command, owner: object, reply: Reply) -> Reply:
+        """Charge a reply to its owner. Returns it, or an error if it exceeds the reply budget."""
+        if command.keeps_reply or self.read_context.replies.admits(owner, _size(command, reply)):
+            return reply
+        return self.failed(command, [], _too_large(command))
 
     def _refuse(self, command: Command, argvs: list[list[bytes]]) -> list[Reply]:
         """Refuse commands for a database that the log has not allowed: they came from a node with other settings."""
@@ -345,7 +383,7 @@ class Executor:
             reply = handler(context, waiter.argv)
             if self.uses is not None:
                 note(self.uses, context, command, [waiter.argv])
-            return reply
+            return self.limited(command, waiter.token, reply)
         except Exception as error:  # noqa: BLE001 - see the module's docstring
             return self.failed(command, waiter.argv, error)
         finally:
@@ -366,6 +404,14 @@ class Executor:
         """A command that is counted has answered an error."""
         command.failed_calls += 1
         self.errors.count(error.text)
+
+
+def _size(command: Command, reply: Reply) -> int:
+    return reply_bytes(reply, is_regular=not command.tried and command.group != "scripting")
+
+
+def _too_large(command: Command) -> CommandError:
+    return CommandError(TOO_LARGE_AFTER_WRITE if command.kind is Kind.DATA_WRITE else TOO_LARGE)
 
 
 def depends_on_machine(error: Exception) -> bool:

@@ -188,6 +188,12 @@ class Shard:
             self._close_batch()
         return batch
 
+    def add_metered(self, owner: Any, command: Command, argv: list[bytes], database: int) -> None:
+        """Put a write into the open batch that is logged only if its trial shows that it fits in memory."""
+        self.batch.add_metered(owner, command, argv, database)
+        if self.batch.logged_bytes >= BATCH_BYTES:
+            self._close_batch()
+
     def add_tried(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> Batch:
         """Put a run of commands that must be tried (scripts) into the open batch; the batch they are in."""
         batch = self.batch

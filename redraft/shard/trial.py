@@ -22,6 +22,9 @@ looks at the keyspace afterwards; blind writes at the end of a trial are neither
 How long a script takes is known only afterwards, too. So the trial counts the time of each owner, and the node may take
 the later calls of one whose turn is over out of the batch (`node.turns`).
 
+Writes are measured before they are executed, and refused if they do not fit in memory (`trial_meter`). An ordinary
+write or transaction that may not fit is tried for that reason alone; it is called *metered*.
+
 A node that stops may end a script that takes long. Then nothing is executed of its batch: a script is done whole, as
 far as it goes by itself, or not at all.
 
@@ -33,25 +36,28 @@ The file is long because what a script calls, and how its batch is tried, change
 from __future__ import annotations
 
 from collections.abc import Callable, Sized
+from copy import copy
 from functools import partial
 from random import Random
 from typing import Any, Protocol
 
 import msgspec
 
-from redraft.commands import parse
+from redraft.commands import errors, parse
 from redraft.commands.command import Command, Kind, Reply
 from redraft.commands.context import Context
 from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
 from redraft.keyspace.trial import KeyspaceTrial
+from redraft.resp.budget import TOO_LARGE_AFTER_WRITE, reply_bytes
 from redraft.resp.encoder import ENCODED_OK, encode
 from redraft.resp.reply import OK
 from redraft.shard import entry
-from redraft.shard.batch import NOT_DONE, Batch, Repetition, Transaction, TransactionStep
+from redraft.shard.batch import NOT_DONE, Batch, Repetition, Run, Transaction, TransactionStep
 from redraft.shard.effects import Effect, Part, logged, parts_of
 from redraft.shard.executor import RUN_NS, Executor, taker_of
+from redraft.shard.trial_meter import Quota, TrialMeter
 from redraft.shard.used_keys import note
 
 BULK = 100
@@ -122,6 +128,12 @@ class Trial:
         """The database that the script has selected."""
         self.surroundings: Any = None
         """What surrounds the shard: has the methods of `Surroundings`, and those that tried commands need."""
+        self.quota: Quota | None = None
+        """The node's memory limits."""
+        self._meter: TrialMeter
+        self._header: entry.EntryHeader
+        self._parts: dict[int, list[Part]] = {}
+        """What is logged for the items that were tried so far, by position."""
         self._monotonic_ns = monotonic_ns
         self._earnest = earnest
         self._executor = Executor(earnest.keyspace, table, monotonic_ns, reads)
@@ -154,22 +166,28 @@ class Trial:
         executor.install_keyspace(self._earnest.keyspace)
         executor.read_context.uses = self._earnest.uses
         executor.read_context.key_cursors = self._earnest.read_context.key_cursors
+        executor.limit_replies(self._earnest.read_context.replies)
+        self._meter = TrialMeter(self.quota, batch)
         tried = {each.item: each for each in batch.tried}
         self._undo = KeyspaceTrial(self._earnest.keyspace)
         self._seed = seed & 0xFFFFFFFF
         try:
-            executor.begin(entry.EntryHeader(time_ms, seed))
+            self._header = entry.EntryHeader(time_ms, seed)
+            executor.begin(self._header)
             for position in range(batch.tried[-1].item + 1):
-                command, argvs, database, takers = run = batch.items[position]
+                run = batch.items[position]
+                command = run.command
                 self.catch_up()
                 if position in tried:
                     if isinstance(command, Transaction) and self._is_spoiled(command, time_ms):
                         parts = []
                         batch.items[position] = run._replace(command=NOT_DONE)
                     elif isinstance(command, Transaction):
-                        parts = [Part(self._transaction(command, takers[0][0]), is_run=False)]
+                        parts = self._transaction_parts(command, batch, position)
                     elif isinstance(command, Repetition):
                         parts = []  # all its calls were taken out
+                    elif not command.tried:
+                        parts = self._metered(command, batch, position)
                     else:
                         scripts, replies = self._scripts(command, batch, position, has_turns=has_turns)
                         parts = parts_of(scripts)
@@ -178,20 +196,82 @@ class Trial:
                     _, fragment, selected = tried[position]
                     batch.fragments[fragment], count = logged(parts, selected)
                     batch.logged += count
-                elif isinstance(command, Transaction):
-                    executor.transaction(None, Transaction([step for step in command.steps if step.command]))
-                elif isinstance(command, Command) and command.kind is Kind.DATA_WRITE:
-                    executor.write(None, command, argvs, database)
+                    self._parts[position] = parts
+                else:
+                    self._execute_ordinary(run)
                 if self.surroundings.gives_up:
                     raise GivenUpError
             self._undo.unexecuted = ((each.database, each.argv[each.command.first_key]) for each in self._blind)
         finally:
             self._blind, self._spent_ns, self._uncharged_ns = [], {}, 0
+            self._parts = {}
             self._undo.undo()
             self._context.served = []
         batch.tried = []
+        batch.reserved_bytes, batch.expected_bytes = self._meter.total_bytes(), 0
         batch.touched = self._undo
         self.surroundings.on_tried(batch)
+
+    def _execute_ordinary(self, run: Run) -> None:
+        """Execute the writes of an item that is logged as it came."""
+        command = run.command
+        if isinstance(command, Transaction):
+            self._executor.transaction(None, Transaction([step for step in command.steps if step.command]))
+        elif isinstance(command, Command) and command.kind is Kind.DATA_WRITE:
+            self._executor.write(None, command, run.argvs, run.database)
+
+    def _roll_back_to(self, batch: Batch, item: int) -> None:
+        """Discard what an item has written: undo the whole trial, and repeat the writes of the items before it."""
+        executor = self._executor
+        executor.enter_transaction(inside=False)
+        self._undo.undo()
+        self._undo = KeyspaceTrial(self.keyspace)
+        executor.begin(self._header)
+        for position in range(item):
+            if position not in self._parts:
+                self._execute_ordinary(batch.items[position])
+            for effects, is_run in self._parts.get(position, ()):
+                executor.enter_transaction(inside=not is_run)
+                for effect in effects:
+                    if effect.command.kind is Kind.DATA_WRITE:
+                        executor.write(None, effect.command, [effect.argv], effect.database)
+                executor.enter_transaction(inside=False)
+
+    def _metered(self, command: Command, batch: Batch, item: int) -> list[Part]:
+        """Admit or refuse an ordinary write. Returns what is logged for it."""
+        _, argvs, database, _ = batch.items[item]
+        self._meter.begin_call()
+        try:
+            if command.denies_oom and self.quota is not None and self.quota.is_full():
+                raise CommandError(errors.OUT_OF_MEMORY)
+            self._charge_growth(command, argvs[0], database)
+        except CommandError as error:
+            return self._refuse(batch, item, error)
+        if item < batch.tried[-1].item:  # otherwise nothing needs its result before the commit
+            self._executor.write(None, command, argvs, database)
+        return [Part([Effect(command, argvs[0], database)], is_run=True)]
+
+    def _transaction_parts(self, transaction: Transaction, batch: Batch, item: int) -> list[Part]:
+        """Try a transaction. Returns what is logged for it: nothing if it is metered and does not fit."""
+        self._meter.begin_call()
+        meter = copy(self._meter)
+        try:
+            return [Part(self._transaction(transaction, batch.items[item].takers[0][0]), is_run=False)]
+        except CommandError as error:
+            self._meter = meter
+            self._roll_back_to(batch, item)
+            return self._refuse(batch, item, errors.exec_aborted_by(error))
+
+    def _charge_growth(self, command: Command, argv: list[bytes], database: int) -> None:
+        if database < self.keyspace.limit:  # otherwise the write will fail
+            self._context.select(database)
+            self._meter.charge_growth(self._context, command, argv)
+
+    def _refuse(self, batch: Batch, item: int, error: CommandError) -> list[Part]:
+        self._earnest.errors.count(error.text)
+        replies = [error.with_traceback(None)]
+        batch.items[item] = batch.items[item]._replace(command=Repetition(lambda: replies))
+        return []
 
     def _is_spoiled(self, transaction: Transaction, time_ms: int) -> bool:
         """Whether a key that a transaction relies on was changed before it, or is over."""
@@ -211,7 +291,10 @@ class Trial:
             self.begin_call(0)
             began_ns = run.started_ns
             some = self._attempt_some(command, argvs[done : done + BULK]) if is_in_bulk else None
-            replies += some or [self.attempt(command, argvs[done])]
+            for reply in some or [self.attempt(command, argvs[done])]:
+                if type(reply) is not int and reply is not OK and reply is not None:
+                    reply = self._executor.limited(command, taker_of(takers, len(replies)), reply)
+                replies.append(reply)
             now_ns, last = self._monotonic_ns(), len(replies) - 1
             if now_ns - run.started_ns >= self._earnest.slow_ns:
                 self._tell_slow(taker_of(takers, last), command, argvs[last], now_ns - run.started_ns)
@@ -257,6 +340,7 @@ class Trial:
             self.catch_up()
             self._executor.enter_transaction(inside=False)
             self._executor.enter_transaction(inside=True)
+        self._meter.begin_call()
         run.position = len(run.replies) + position
         self.database = run.database
         self._effects = []
@@ -292,13 +376,15 @@ class Trial:
             if command is None or command.kind is not Kind.DATA_WRITE:
                 continue
             if not command.tried:
+                if transaction.is_metered:
+                    self._charge_growth(command, argv, database)
                 executor.write(None, command, [argv], database)
                 effects.append(Effect(command, argv, database))
                 continue
             self._effects = []
             self.database = database
             started_ns = self._monotonic_ns()
-            reply = self.attempt(command, argv)
+            reply = executor.limited(command, owner, self.attempt(command, argv))
             self.catch_up()
             took_ns = self._monotonic_ns() - started_ns
             if took_ns >= self._earnest.slow_ns:
@@ -382,8 +468,18 @@ class Trial:
         except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
             return self._executor.failed(command, argv, error)
 
+    def storable(self, command: Command, reply: Reply) -> Reply:
+        """The reply of a write that is to be logged and stored in both protocols, or an error if that does not fit."""
+        if not command.keeps_reply:
+            try:
+                self._meter.charge_bytes(4 * reply_bytes(reply, is_regular=False))
+            except CommandError:
+                return CommandError(TOO_LARGE_AFTER_WRITE)
+        return reply
+
     def put_off(self, command: Command, argv: list[bytes]) -> None:
         """Put off a command of the node (PUBLISH) until the script's writes are committed: it may announce them."""
+        self._meter.charge_effect(command, argv)
         self._effects.append(Effect(command, argv, self.database))
 
     def read(self, command: Command, argv: list[bytes]) -> Reply:
@@ -408,6 +504,14 @@ class Trial:
         touches, draws = undo.touches, context.draws
         context.database = database
         context.db = self._earnest.keyspace.database(database)
+        size = 0
+        try:
+            size = self._meter.charge_effect(command, argv)
+            if command.growth is not None:
+                self._meter.charge_growth(context, command, argv)
+        except CommandError as refusal:
+            self._meter.refund_effect(size)
+            return refusal.with_traceback(None)  # never an effect: a replica would execute it
         try:
             reply = command.handler(context, argv)  # type: ignore[misc]
         except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
@@ -415,10 +519,13 @@ class Trial:
         if touches != undo.touches or draws != context.draws or undo.is_reshaped:
             answer = encode(reply, 3) if self.compares else b""
             self._effects.append(Effect(command, argv, database, answer))
+        else:
+            self._meter.refund_effect(size)
         return reply
 
     def write_blindly(self, command: Command, argv: list[bytes]) -> Reply:
-        """As `write`, for a blind write."""
+        """As `write`, for a blind write. Raises CommandError if it does not fit in memory."""
+        self._meter.charge_effect(command, argv)
         effect = Effect(command, argv, self.database, ENCODED_OK)
         self._effects.append(effect)
         self._blind.append(effect)

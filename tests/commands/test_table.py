@@ -21,6 +21,7 @@ from redraft.commands.traits import BY_NODE, TRIED
 from redraft.errors import CommandError
 from redraft.levels import NEWEST
 from redraft.node.families.all import TABLE
+from redraft.resp.budget import ReplyBudget
 from redraft.resp.reply import Map, Status
 from support.processes import RedisServer
 from support.shell import RealShell
@@ -379,7 +380,7 @@ def test_redis_answers_a_null_for_a_command_that_is_not_there(redis_server: Redi
     info = TABLE.find(b"command|info")
     assert info is not None
     assert info.handler is not None
-    context = SimpleNamespace(node=SimpleNamespace(table=TABLE))
+    context = SimpleNamespace(node=SimpleNamespace(limits=SimpleNamespace(replies=ReplyBudget()), table=TABLE))
     argv = [b"COMMAND", b"INFO", b"nosuch", b"object|nosuch"]
     assert info.handler(context, argv) == real(*argv) == [None, None]
     real.close()

@@ -27,3 +27,16 @@ def test_the_time_over_the_soft_limit_begins_anew_when_a_client_has_read(has_rea
             if has_read:
                 writer.go_on(connection)
     assert close.called != has_read
+
+
+def test_the_client_with_the_most_unread_replies_is_closed_when_memory_is_short() -> None:
+    world, socket, close = World(memory_capacity=1), mock.Mock(), mock.Mock()
+    writer = Writer(world.node, mock.Mock(), close, lambda: None)
+    socket.send.return_value = 0
+    sessions = [world.connect().session for _ in range(3)]
+    for session, megabytes in zip(sessions, (5, 7, 6), strict=True):
+        session.transport = Connection(socket, session)
+        session.out.append(bytes(megabytes << 20))
+        world.node.desk.outgoing[session] = None
+    writer.send_all()
+    close.assert_called_once_with(sessions[1].transport)

@@ -13,6 +13,7 @@ from redraft.commands.command import Command
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.node.session_context import SessionContext
+from redraft.resp.budget import collect
 from redraft.resp.reply import Map, SetReply, Status
 
 _INVALID_COMMAND = "ERR Invalid command specified"
@@ -64,7 +65,8 @@ def info(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) == 2:
         return command_(context, argv)
     found = [context.node.table.find(name) for name in argv[2:]]
-    return [None if declared is None else described.entry(declared) for declared in found]
+    entries = {declared: described.entry(declared) for declared in set(found) if declared is not None}
+    return collect(context.node.limits.replies, (declared and entries[declared] for declared in found))
 
 
 @_sub(
@@ -76,7 +78,8 @@ def docs(context: SessionContext, argv: list[bytes]) -> Any:
         wanted = list(_all(context))
     else:
         wanted = [declared for name in argv[2:] if (declared := context.node.table.find(name)) is not None]
-    return Map([(declared.name.encode(), described.documentation(declared)) for declared in wanted])
+    entries = {declared: (declared.name.encode(), described.documentation(declared)) for declared in set(wanted)}
+    return Map(collect(context.node.limits.replies, map(entries.get, wanted)))
 
 
 @_sub(

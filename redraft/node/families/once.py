@@ -57,6 +57,7 @@ def once(trial: Trial, argv: list[bytes]) -> Any:
     if called.denies_oom and scripts.is_full():
         raise CommandError(scripts.refusal)
     reply = trial.attempt(called, call) if called.tried else trial.write(called, call)
+    reply = trial.storable(called, reply)
     if isinstance(reply, CommandError) and not trial.has_written():
         return reply
     until_ms = trial.time_ms + scripts.settings.once_window * 1000

@@ -1,0 +1,128 @@
+"""Size estimates for the writes that can allocate far more memory than their request has bytes.
+
+Only the leader uses them, before it logs a write (`node.write_quota`), so they need not be equal on all replicas.
+An estimate changes nothing, and may raise CommandError for a call that will fail. Every write that is not listed here
+allocates memory in proportion to its request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from itertools import pairwise
+
+from redraft.commands import bitfields, bits, parse, sort, sorted_set_ranges
+from redraft.commands.command import Basis, Growth
+from redraft.commands.context import Context
+from redraft.commands.stream_arguments import NEW, reading
+from redraft.commands.strings import MAX_STRING_BYTES
+from redraft.commands.table import CommandTable
+from redraft.errors import CommandError
+from redraft.keyspace.sizes import value_bytes
+from redraft.rdb.expansion import expanded_bytes
+from redraft.values.stream import Stream
+
+DENSE_HYPERLOGLOG_BYTES = 12_304
+PENDING_ENTRY_BYTES = 205
+
+Estimate = Callable[[Context, list[bytes]], int]
+
+
+def _extension(context: Context, key: bytes, length: int) -> int:
+    value = context.get(key)
+    return max(0, length - len(value)) if isinstance(value, (bytes, bytearray)) else length
+
+
+def _setbit(context: Context, argv: list[bytes]) -> int:
+    return _extension(context, argv[1], bits.bit_offset(argv[2]) // 8 + 1)
+
+
+def _setrange(context: Context, argv: list[bytes]) -> int:
+    offset = parse.integer(argv[2])
+    return _extension(context, argv[1], offset) if argv[3] and 0 <= offset <= MAX_STRING_BYTES - len(argv[3]) else 0
+
+
+def _bitfield(context: Context, argv: list[bytes]) -> int:
+    return _extension(context, argv[1], bitfields.required_length(argv))
+
+
+def _size(context: Context, key: bytes, members: int | None = None) -> int:
+    """The size of a value, or of a given number of its members."""
+    value = context.get(key)
+    if value is None:
+        return 0
+    size = value_bytes(value)
+    return size if members is None or members >= len(value) else size * members // len(value)
+
+
+def _sources(combine: Callable[[Iterable[int]], int], start: int, stop: int | None = None) -> Estimate:
+    """Estimate by combining the sizes of the keys in `argv[start:stop]`."""
+    return lambda context, argv: combine(_size(context, key) for key in set(argv[start:stop]))
+
+
+def _counted_sources(combine: Callable[[Iterable[int]], int]) -> Estimate:
+    """Like `_sources`, for `destination numkeys key...`."""
+    return lambda context, argv: _sources(combine, 3, 3 + max(1, parse.integer(argv[2])))(context, argv)
+
+
+def _zrangestore(context: Context, argv: list[bytes]) -> int:
+    return _size(context, argv[2], sorted_set_ranges.count_stored(context, argv))
+
+
+def _geo_result(context: Context, key: bytes, options: list[bytes]) -> int:
+    counts = [parse.integer(value) for word, value in pairwise(options) if word.lower() == b"count" and value.isdigit()]
+    return _size(context, key, max(counts, default=None))
+
+
+def _xreadgroup(context: Context, argv: list[bytes]) -> int:
+    """Each delivered entry gets a record in the group's pending list."""
+    try:
+        asked = reading(context, argv, in_group=True)
+    except CommandError:  # an earlier write of the same pipeline may create the group
+        return PENDING_ENTRY_BYTES * sum(each.size for each in map(context.get, argv) if isinstance(each, Stream))
+    entries = 0
+    for key, after in zip(asked.keys, asked.after, strict=True):
+        stream = context.collection(key, Stream)
+        if stream is not None and after == NEW and not asked.no_acknowledgement:
+            group = stream.groups[asked.group or b""]
+            if stream.top_id > group.last_id:
+                entries += min(asked.most or stream.size, stream.size, stream.entries_added - (group.entries_read or 0))
+    return PENDING_ENTRY_BYTES * max(0, entries)
+
+
+def _stores(argv: list[bytes]) -> bool:
+    return any(word.lower() in (b"store", b"storedist") for word in argv[2:])
+
+
+GROWTH = {
+    "setbit": Growth(Basis.TARGET, _setbit),
+    "setrange": Growth(Basis.TARGET, _setrange),
+    "bitfield": Growth(Basis.TARGET, _bitfield),
+    "pfmerge": Growth(Basis.TARGET, lambda context, argv: _extension(context, argv[1], DENSE_HYPERLOGLOG_BYTES)),
+    "pfdebug": Growth(Basis.TARGET, lambda context, argv: _extension(context, argv[2], DENSE_HYPERLOGLOG_BYTES)),
+    "restore restore-asking": Growth(Basis.TARGET, lambda _, argv: expanded_bytes(argv[3])),
+    "xreadgroup": Growth(Basis.TARGET, _xreadgroup),
+    "copy": Growth(Basis.SOURCES, _sources(sum, 1, 2)),
+    "bitop": Growth(Basis.SOURCES, _sources(max, 3)),
+    "sunionstore": Growth(Basis.SOURCES, _sources(sum, 2)),
+    "sinterstore": Growth(Basis.SOURCES, _sources(min, 2)),
+    "sdiffstore": Growth(Basis.SOURCES, _sources(sum, 2, 3)),
+    "zunionstore": Growth(Basis.SOURCES, _counted_sources(sum)),
+    "zinterstore": Growth(Basis.SOURCES, _counted_sources(min)),
+    "zdiffstore": Growth(Basis.SOURCES, _sources(sum, 3, 4)),
+    "zrangestore": Growth(Basis.SOURCES, _zrangestore),
+    "geosearchstore": Growth(Basis.SOURCES, lambda context, argv: _geo_result(context, argv[2], argv[3:])),
+    "georadius georadiusbymember": Growth(
+        Basis.SOURCES, lambda context, argv: _geo_result(context, argv[1], argv[5:]), _stores
+    ),
+    "sort": Growth(Basis.KEYSPACE, sort.stored_bytes, _stores),
+    "rename renamenx move swapdb getdel lmove blmove rpoplpush brpoplpush smove": Growth(
+        Basis.RELOCATION, lambda _context, _argv: 0
+    ),
+}
+
+
+def declare_growth(table: CommandTable) -> None:
+    """Attach the estimates to their commands."""
+    for names, growth in GROWTH.items():
+        for name in names.split():
+            table.by_name[name.encode()].growth = growth

@@ -1,0 +1,42 @@
+"""How much memory this process can get from the operating system."""
+
+from __future__ import annotations
+
+import os
+import resource
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+
+from redraft.resp.budget import UNLIMITED
+
+PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+RUNTIME_BYTES = 64 << 20
+"""What the interpreter and the storage engine use without any keys."""
+
+
+def machine_bytes(root: Path = Path("/")) -> int:
+    """Physical memory, or the lowest limit of the process's cgroup (v1 or v2) and its ancestors, less the runtime."""
+    limits = [os.sysconf("SC_PHYS_PAGES") * PAGE_BYTES]
+    with suppress(OSError):
+        for line in (root / "proc/self/cgroup").read_text().splitlines():
+            _, controllers, name = line.split(":", 2)
+            if controllers and "memory" not in controllers.split(","):
+                continue
+            group = PurePosixPath(name.lstrip("/"))
+            file = "memory.limit_in_bytes" if controllers else "memory.max"
+            for each in (group, *group.parents):
+                with suppress(OSError, ValueError):  # not mounted here, or "max"
+                    limits.append(int((root / "sys/fs/cgroup" / controllers / each / file).read_text()))
+    return max(RUNTIME_BYTES, min(limits) - RUNTIME_BYTES)
+
+
+def address_space_bytes() -> int:
+    """What `ulimit -v` and `ulimit -d` leave for data, apart from the runtime and from reserved but unused mappings."""
+    limits = [resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA)]
+    limits = [limit for limit in limits if limit != resource.RLIM_INFINITY]
+    if not limits:
+        return UNLIMITED
+    mapped = resident = 0
+    with suppress(OSError):
+        mapped, resident = map(int, Path("/proc/self/statm").read_text().split()[:2])
+    return max(RUNTIME_BYTES, min(limits) - (mapped - resident) * PAGE_BYTES - RUNTIME_BYTES)

@@ -1,0 +1,93 @@
+"""Measures what speculative writes allocate, and refuses each one that does not fit before it is executed."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from redraft.commands.command import Command
+from redraft.commands.context import Context
+from redraft.errors import CommandError
+from redraft.shard.batch import Batch
+
+UNCHECKED_BYTES = 64 << 10
+"""Growth up to this size is admitted like any ordinary write, without a look at the node's memory."""
+EFFECT_BYTES = 200
+"""The memory of a recorded write, apart from its arguments."""
+EFFECT_COPIES = 4
+"""An effect is held as arguments, in the log entry, and in a message to each of two followers."""
+WORD_BYTES = 40
+"""The memory of an argument, apart from its bytes."""
+GUARANTEED_EFFECTS_BYTES = 1 << 20
+"""The scripts of a batch may always log this much."""
+CLEANUP_BYTES = 16 << 20
+"""Even on a full node, scripts may log this much of commands that need no memory, such as DEL."""
+MAX_EFFECTS_BYTES = 512 << 20
+"""The effects of a batch must fit in one log entry."""
+TOO_MANY_EFFECTS = "OOM the script writes more than fits in one log entry: write less data at a time"
+
+
+class Quota(Protocol):
+    """The node's memory limits, as seen from the layer below."""
+
+    def refusal(self, size: int, total: int) -> str | None:
+        """The error for a write of `size` bytes, with which its batch allocates `total`; None if it fits."""
+
+    def is_full(self) -> bool:
+        """Whether `maxmemory` is reached, and nothing can be evicted."""
+
+
+class TrialMeter:
+    """The allocations of one batch. Without a quota, only the size of the log entry is limited."""
+
+    __slots__ = ("_check_at", "_effect_bytes", "_grown_bytes", "_quota", "_unchecked_bytes")
+
+    def __init__(self, quota: Quota | None, batch: Batch) -> None:
+        self._quota = quota
+        self._grown_bytes = batch.reserved_bytes
+        self._effect_bytes = -batch.logged_bytes  # what the requests brought along is no amplification
+        self._check_at = UNCHECKED_BYTES
+        self._unchecked_bytes = 0
+
+    def begin_call(self) -> None:
+        """Give the next script its own unchecked allowance, so that it does not fail for an earlier one."""
+        self._check_at = max(0, self._effect_bytes) + UNCHECKED_BYTES
+        self._unchecked_bytes = 0
+
+    def charge_effect(self, command: Command, argv: list[bytes]) -> int:
+        """Account for a command that is kept until the commit, and return its size. Raises CommandError."""
+        size = EFFECT_BYTES + WORD_BYTES * len(argv) + sum(map(len, argv))
+        total = self._effect_bytes + size
+        if total > self._check_at:
+            if total > MAX_EFFECTS_BYTES:
+                raise CommandError(TOO_MANY_EFFECTS)
+            if total > (GUARANTEED_EFFECTS_BYTES if command.denies_oom else CLEANUP_BYTES):
+                self._check(total, self._grown_bytes + EFFECT_COPIES * total)
+            self._check_at = total + UNCHECKED_BYTES
+        self._effect_bytes = total
+        return size
+
+    def refund_effect(self, size: int) -> None:
+        """Take back the charge for a write that changed nothing."""
+        self._effect_bytes -= size
+
+    def charge_growth(self, context: Context, command: Command, argv: list[bytes]) -> None:
+        """Account for what a write is about to add to the keyspace. Raises CommandError."""
+        if command.growth is not None:
+            self.charge_bytes(command.growth.bytes_for(context, argv))
+
+    def charge_bytes(self, size: int) -> None:
+        """Account for memory that is about to be allocated. Raises CommandError."""
+        if self._unchecked_bytes + size > UNCHECKED_BYTES:
+            self._check(size, self.total_bytes() + size)
+            self._unchecked_bytes = 0
+        else:
+            self._unchecked_bytes += size
+        self._grown_bytes += size
+
+    def total_bytes(self) -> int:
+        """What the batch allocates so far."""
+        return self._grown_bytes + EFFECT_COPIES * max(0, self._effect_bytes)
+
+    def _check(self, size: int, total: int) -> None:
+        if self._quota is not None and (refusal := self._quota.refusal(size, total)) is not None:
+            raise CommandError(refusal)

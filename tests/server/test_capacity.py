@@ -1,0 +1,26 @@
+"""Detection of the memory that a container may use."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from redraft.server.capacity import RUNTIME_BYTES, machine_bytes
+
+LIMIT = 256 << 20
+
+
+@pytest.mark.parametrize(
+    ("membership", "files"),
+    [
+        ("0::/", {"memory.max": LIMIT}),
+        ("0::/a/b", {"a/b/memory.max": "max", "a/memory.max": LIMIT, "memory.max": 2 * LIMIT}),
+        ("3:cpu:/a\n2:memory:/not/mounted", {"memory/memory.limit_in_bytes": LIMIT}),
+    ],
+)
+def test_the_lowest_cgroup_limit_counts(tmp_path: Path, membership: str, files: dict[str, object]) -> None:
+    for name, text in {"proc/self/cgroup": membership, **{f"sys/fs/cgroup/{k}": v for k, v in files.items()}}.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{text}\n")
+    assert machine_bytes(tmp_path) == LIMIT - RUNTIME_BYTES
