@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from redraft.archive_location import ArchiveLocation
 from redraft.ids import MOST_SHARDS
 from redraft.inert_options import INERT
 from redraft.option_kinds import (
@@ -241,7 +242,7 @@ _LIVE = (
          "Seconds between the starts of two scrub passes. After a start or a corruption, the interval begins at 5"
          " seconds and doubles up to this value."),
 
-    _row(ARCHIVE, "archive-log", _TEXT, "",
+    _row(ARCHIVE, "archive-log", ArchiveLocation(), "",
          "A directory or s3://BUCKET/PREFIX to which the logs of all shards go as they are committed, and a backup a "
          "day; none when empty. The node that leads the config group sees to it: set it on all nodes, to a place that "
          "all of them reach."),

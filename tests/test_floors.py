@@ -14,6 +14,7 @@ ROOT = Path(redraft.__file__).parent
 
 FLOORS = {
     0: [
+        "archive_location",
         "__init__", "addresses", "errors", "ids", "clock", "settings", "options", "inert_options", "option_kinds",
         "option_lists", "config_file", "glob", "integers", "levels", "metric", "often",
     ],

@@ -12,10 +12,12 @@ import time
 from ssl import SSLContext
 from typing import NamedTuple
 
-from redraft.cli.backup.bucket import opened
-from redraft.cli.backup.store import Backup, InUseError, Store
+from redraft.cli.backup.objects import InUseError
+from redraft.cli.backup.records import Backup
+from redraft.cli.backup.source import Source
+from redraft.cli.backup.store import Store, opened
 from redraft.cli.backup.take import Taker
-from redraft.cli.backup.upkeep import FOLLOW_SECONDS, Teller, Upkeep
+from redraft.cli.backup.upkeep import ROUND_SECONDS, Reporter, Upkeep
 from redraft.cli.client import Reacher
 from redraft.errors import RedraftError
 from redraft.server.archive_orders import LENGTH, Orders, Told, decode_orders, encode_told
@@ -38,23 +40,23 @@ class _ServerTls(NamedTuple):
         return peer_context_of(self.orders.tls)
 
 
-class _Teller(Teller):
+class _Reporter(Reporter):
     """Reports the archive's progress to the server."""
 
-    def on_copying(self, shard: int, here: int, whole: int) -> None:
+    def on_copying(self, shard: int, done: int, total: int) -> None:
         _tell(Told())
 
     def on_taken(self, backup: Backup, copied: int, seconds: float) -> None:
         _tell(Told(backup=backup.name))
 
-    def on_followed(self, until_ms: int, count: int) -> None:
-        _tell(Told(until_ms=until_ms))
+    def on_followed(self, until_ms: int, count: int, trouble: str) -> None:
+        _tell(Told(until_ms=until_ms, trouble=trouble))
 
-    def on_gap(self, sentence: str) -> None:
-        _tell(Told(gap=sentence))
+    def on_gap(self, message: str) -> None:
+        _tell(Told(gap=message, trouble=message))
 
-    def on_waiting(self, sentence: str) -> None:
-        _tell(Told(trouble=sentence))
+    def on_waiting(self, message: str) -> None:
+        _tell(Told(trouble=message))
 
 
 def main() -> int:
@@ -66,7 +68,7 @@ def main() -> int:
     threading.Thread(target=_end_with_server, daemon=True).start()
     status = 0
     try:
-        with opened(orders.place, makes=True) as store:
+        with opened(orders.place, create=True) as store:
             _archive(store, orders)
     except RedraftError as error:
         _tell(Told(trouble=str(error)))
@@ -79,19 +81,19 @@ def main() -> int:
 def _archive(store: Store, orders: Orders) -> None:
     """Raises UserError."""
     password, tls = orders.password.decode(errors="surrogateescape"), _ServerTls(orders) if orders.tls else None
-    upkeep = Upkeep(store, Taker(Reacher(orders.address, password, tls), store), _Teller(), keep=orders.keep)
+    reach = Reacher(orders.address, password, tls)
+    upkeep = Upkeep(store, Source(reach), Taker(Source(reach), store), _Reporter(), keep=orders.keep)
     began = time.monotonic()
     while True:
         try:
-            with store.lock("follow", waits=False):
-                upkeep.follow(DAY_SECONDS)
+            upkeep.follow(DAY_SECONDS)
         except InUseError as error:
             _tell(Told(trouble=str(error) if time.monotonic() - began > PATIENCE_SECONDS else ""))
-            time.sleep(FOLLOW_SECONDS)
+            time.sleep(ROUND_SECONDS)
 
 
 def _tell(told: Told) -> None:
-    print(encode_told(told).decode(), flush=True)
+    os.write(sys.stdout.fileno(), encode_told(told) + b"\n")  # one write, because two threads report
 
 
 def _end_with_server() -> None:

@@ -9,18 +9,24 @@ from __future__ import annotations
 import argparse
 import json
 import sys
-from pathlib import Path
+from contextlib import suppress
 from typing import Any
 
-from redraft.cli.backup.bucket import opened
-from redraft.cli.backup.store import Backup, Store
+from redraft.cli.backup import legacy
+from redraft.cli.backup.coverage import Coverage, coverage
+from redraft.cli.backup.records import Backup
+from redraft.cli.backup.source import Source
+from redraft.cli.backup.store import opened
 from redraft.cli.backup.take import Taker
-from redraft.cli.backup.upkeep import Teller, Upkeep
+from redraft.cli.backup.upkeep import Reporter, Upkeep
 from redraft.cli.client import Reacher, add_node_options, tls_of
 from redraft.cli.offline import moment
 from redraft.cli.parser import Parser
 from redraft.cli.progress import ProgressLine, bar
 from redraft.cli.slot_moves import size
+from redraft.errors import UserError
+
+DEFAULT_HOURS = 24
 
 
 def run(words: list[str]) -> int:
@@ -44,44 +50,48 @@ def run(words: list[str]) -> int:
     )  # fmt: skip
     parser.add_argument("--keep", type=_count, default=0, metavar="N", help="remove all but the last N backups")
     parser.add_argument(
-        "--limit", type=float, default=0, metavar="MB", help="copy no more than so many megabytes a second"
+        "--limit", type=_amount, default=0, metavar="MB", help="copy no more than so many megabytes a second"
     )
     parser.add_argument(
         "--follow", action="store_true",
         help="go on copying what is written, so that any second can be restored, until Ctrl-C",
     )  # fmt: skip
     parser.add_argument(
-        "--every", type=float, default=24, metavar="HOURS",
-        help="with --follow: take another backup when the last one is so old",
+        "--every", type=_amount, metavar="HOURS",
+        help="with --follow: take another backup when the last one is this old; 24 by default",
     )  # fmt: skip
     add_node_options(parser)
     parser.add_argument("--json", action="store_true", help="what was done as JSON, an object a line")
     options = parser.parse_args(words)
+    if options.every is not None and not options.follow:
+        parser.error("--every needs --follow")
     reach = Reacher(options.node_address, options.password, tls_of(parser, options))
-    with opened(options.to, makes=True) as store:
-        taker, teller = Taker(reach, store, options.limit * 1e6), _Teller(as_json=options.json)
-        upkeep = Upkeep(store, taker, teller, keep=options.keep)
+    with opened(options.to, create=True) as store:
+        taker, reporter = Taker(Source(reach), store, options.limit * 1e6), _Reporter(as_json=options.json)
+        upkeep = Upkeep(store, Source(reach), taker, reporter, keep=options.keep)
         try:
-            if not options.follow:
+            if options.follow:
+                upkeep.follow((DEFAULT_HOURS if options.every is None else options.every) * 3600)
+            else:
                 upkeep.take()
-                return 0
-            with store.lock("follow", waits=False):
-                upkeep.follow(options.every * 3600)
+        except BrokenPipeError:
+            raise UserError("redraft: stopped, because standard output was closed") from None
         finally:
-            teller.line.clear()
+            reporter.line.clear()
     return 0
 
 
-class _Teller(Teller):
+class _Reporter(Reporter):
     """Reports a backup's progress as text, or as JSON with `as_json`."""
 
     def __init__(self, *, as_json: bool) -> None:
         self._as_json = as_json
+        self._last_trouble = ""
         self.line = ProgressLine(tells_when_piped=True)
 
-    def on_copying(self, shard: int, here: int, whole: int) -> None:
-        percent = 100 * here // max(1, whole)
-        self.line.show(f"shard {shard} {bar(percent)} {percent} %, {size(here)} of {size(whole)}")
+    def on_copying(self, shard: int, done: int, total: int) -> None:
+        percent = 100 * done // max(1, total)
+        self.line.show(f"shard {shard} {bar(percent)} {percent} %, {size(done)} of {size(total)}")
 
     def on_taken(self, backup: Backup, copied: int, seconds: float) -> None:
         self.line.clear()
@@ -91,21 +101,31 @@ class _Teller(Teller):
             text = f"backup {backup.name}: {size(backup.size())}, {size(copied)} of it new, in {seconds:.1f} s"
             print(text, flush=True)
 
-    def on_followed(self, until_ms: int, count: int) -> None:
-        self.line.show(f"copied until {moment(until_ms)}, {count} new entries")
+    def on_followed(self, until_ms: int, count: int, trouble: str) -> None:
+        self.on_waiting(trouble)
+        if until_ms:
+            self.line.show(f"copied until {moment(until_ms)}, {count} new entries")
 
-    def on_gap(self, sentence: str) -> None:
-        self.line.say(sentence)
+    def on_gap(self, message: str) -> None:
+        self.on_waiting(message)
 
-    def on_waiting(self, sentence: str) -> None:
-        self.line.say(sentence)
+    def on_waiting(self, message: str) -> None:
+        if message and message != self._last_trouble:
+            self.line.say(message)
+        self._last_trouble = message
 
 
 def _count(word: str) -> int:
-    count = int(word)
-    if count < 1:
-        raise ValueError
-    return count
+    if not word.isdecimal() or not int(word):
+        raise argparse.ArgumentTypeError(f"expected a whole number of at least 1, not {word!r}")
+    return int(word)
+
+
+def _amount(word: str) -> float:
+    with suppress(ValueError):
+        if float(word) >= 0:
+            return float(word)
+    raise argparse.ArgumentTypeError(f"expected a number that is not negative, not {word!r}")
 
 
 def _told(backup: Backup) -> dict[str, Any]:
@@ -125,54 +145,68 @@ def _parser(verb: str, text: str) -> argparse.ArgumentParser:
     return parser
 
 
+def _inspect(location: str, *, checksums: bool) -> tuple[list[Coverage], list[str]]:
+    """The coverage of all backups, oldest first, and the corrupt manifests. Raises UserError."""
+    line, found = ProgressLine(), list[Coverage]()
+    with opened(location) as store:
+        backups, corrupt = store.catalog()
+        for covered in coverage(store, backups, checksums=checksums):
+            found.insert(0, covered)
+            line.show(f"checked {len(found)} of {len(backups)} backups")
+    line.clear()
+    for key in corrupt:
+        print(f"redraft: the manifest {key} is damaged", file=sys.stderr)
+    return found, corrupt
+
+
+def _fields(covered: Coverage) -> dict[str, Any]:
+    return {
+        "restorable-from": moment(covered.from_ms) if covered.includes(covered.from_ms) else None,
+        "restorable-until": None if covered.damaged_files else moment(covered.until_ms),
+        "problems": covered.problems,
+    }
+
+
+def _range(covered: Coverage) -> str:
+    if covered.damaged_files:
+        return "not restorable"
+    if not covered.includes(covered.from_ms):
+        return f"no single moment, but all writes until {moment(covered.until_ms)}"
+    start = f"from {moment(covered.from_ms)} " if covered.from_ms else ""
+    return f"{start}any moment until {moment(covered.until_ms)}"
+
+
 def _list(words: list[str]) -> int:
-    options = _parser("list", "The backups in a directory, and until when each can be followed.").parse_args(words)
-    with opened(options.dir) as store:
-        return _show(store, as_json=options.json)
-
-
-def _show(store: Store, *, as_json: bool) -> int:
-    for backup in store.backups():
-        told = {**_told(backup), "restorable-until": moment(store.restorable_until_ms(backup))}
-        if as_json:
-            print(json.dumps(told))
-        else:
-            shards = f"{len(backup.shards)} shard{'s' * (len(backup.shards) > 1)}"
-            print(f"{backup.name}  {size(backup.size()):>9}  {shards}  any moment until {told['restorable-until']}")
+    options = _parser("list", "List the backups and the times that each can restore.").parse_args(words)
+    found, _ = _inspect(options.dir, checksums=False)
+    for covered in found:
+        backup, count = covered.backup, len(covered.copies)
+        if options.json:
+            print(json.dumps({**_told(backup), "shards": count, **_fields(covered)}))
+            continue
+        print(f"{backup.name}  {size(backup.size()):>9}  {count} shard{'s' * (count > 1)}  {_range(covered)}")
+        for problem in covered.problems:
+            print(f"redraft: backup {backup.name} is damaged: {problem}", file=sys.stderr)
+    if not found:
+        print(f"redraft: there is no backup in {options.dir}", file=sys.stderr)
     return 0
 
 
 def _verify(words: list[str]) -> int:
-    options = _parser("verify", "Read all files of all backups, and see whether they are as they were.").parse_args(
-        words
-    )
-    with opened(options.dir) as store:
-        return _read(store, as_json=options.json)
-
-
-def _read(store: Store, *, as_json: bool) -> int:
-    seen: dict[Path, bool] = {}
-    status = 0
-    line = ProgressLine()
-    for backup in store.backups():
-        damaged = []
-        for shard, file in backup.all_files():
-            path = store.file_path(shard, file)
-            if path not in seen:
-                line.show(str(path))
-                seen[path] = store.is_whole(shard, file)
-            if not seen[path]:
-                damaged.append(str(path.relative_to(store.path)))
-        line.clear()
-        if damaged:
-            status = 1
-        if as_json:
-            print(json.dumps({"backup": backup.name, "damaged": damaged}))
+    options = _parser("verify", "Check every file and log entry that the backups need.").parse_args(words)
+    found, corrupt = _inspect(options.dir, checksums=True)
+    if not found:
+        raise UserError(f"redraft: there is no backup in {options.dir}")
+    for covered in found:
+        name = covered.backup.name
+        if options.json:
+            print(json.dumps({"backup": name, "damaged": covered.damaged_files, **_fields(covered)}))
+        elif covered.problems:
+            print(f"{name}  damaged: {'; '.join(covered.problems)} ({_range(covered)})")
         else:
-            print(f"{backup.name}  {'damaged: ' + ', '.join(damaged) if damaged else 'whole'}")
-    if status:
+            print(f"{name}  whole")
+        if not covered.backup.chain:
+            print(f"redraft: backup {name} was {legacy.CAVEAT}", file=sys.stderr)
+    if any(covered.damaged_files for covered in found):
         print("redraft: delete the damaged files: the next backup copies them again", file=sys.stderr)
-    for shard, reason in store.damage_of_log():
-        print(f"log of shard {shard}: {reason}", file=sys.stderr)
-        status = 1
-    return status
+    return int(bool(corrupt) or any(covered.problems for covered in found))

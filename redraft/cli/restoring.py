@@ -8,19 +8,20 @@ something, which is named.
 from __future__ import annotations
 
 import argparse
+import json
 import shutil
-from collections.abc import Callable, Iterable, Iterator
-from datetime import UTC, datetime
-from functools import partial
-from itertools import takewhile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
-from redraft.cli.backup.bucket import opened
-from redraft.cli.backup.ends import ends
-from redraft.cli.backup.store import Backup, ShardCopy, Store
-from redraft.cli.backup.take import ConfigLog
+from redraft.cli.backup import legacy
+from redraft.cli.backup.plan import plan_restore
+from redraft.cli.backup.records import ConfigLog, ShardCopy, time_of
+from redraft.cli.backup.store import Store, file_key, opened
+from redraft.cli.backup.times import parse_time
 from redraft.cli.client import Reacher, add_access_options, tls_of
 from redraft.cli.offline import moment
 from redraft.cli.parser import Parser
@@ -32,11 +33,12 @@ from redraft.cli.transfer.live import LiveImport
 from redraft.cli.transfer.loading import NOT_ALL, add_existing
 from redraft.cli.transfer.selection import Selection, add_selection
 from redraft.cli.transfer.served import served
-from redraft.errors import DamagedDataError, UserError
-from redraft.ids import GroupId, Index
-from redraft.raft.messages import Entry, EntryKind
+from redraft.errors import DirectoryInUseError
+from redraft.ids import GroupId
+from redraft.raft.messages import Entry
 from redraft.server.restoring import RestoredShard, require_empty, restore
-from redraft.shard import entry as entries
+
+_INTO_ONLY = ("db", "match", "existing", "password", "tls", "cacert", "cert", "key")
 
 
 def run(words: list[str]) -> int:
@@ -54,12 +56,15 @@ def run(words: list[str]) -> int:
         "--from", dest="source", required=True, metavar="DIR",
         help="the directory of the backups, or s3://BUCKET[/PREFIX]",
     )  # fmt: skip
-    parser.add_argument("--backup", default="", metavar="NAME", help="which one; else the newest that will do")
+    parser.add_argument("--backup", metavar="NAME", help="which one; else the newest that will do")
     parser.add_argument(
-        "--at", type=_time, default=None, metavar="TIME",
-        help="as of this moment, as in '2026-11-29 12:00:00' (UTC) or 2026-11-29T13:00:00+01:00, if `redraft backup"
-        " --follow` was running then; else as much as there is",
+        "--at", type=parse_time, default=None, metavar="TIME",
+        help="as of this time: '2026-11-29 12:00:00' (UTC), 2026-11-29T13:00:00+01:00, or Unix seconds or milliseconds;"
+        " by default the latest that `redraft backup list` shows",
     )  # fmt: skip
+    parser.add_argument(
+        "--partial", action="store_true", help="if the archive is incomplete, restore as much of each shard as there is"
+    )
     where = parser.add_mutually_exclusive_group(required=True)
     where.add_argument("--dir", metavar="NEW", help="the new node's data directory")
     where.add_argument("--into", metavar="HOST[:PORT]", help="any node of a cluster that runs")
@@ -68,115 +73,87 @@ def run(words: list[str]) -> int:
     add_access_options(into)
     add_selection(into)
     add_existing(into)
-    into.add_argument("--json", action="store_true", help="the report as JSON")
+    parser.add_argument("--json", action="store_true", help="the report as JSON")
     options = parser.parse_args(words)
+    for name in ("dir", "into", "backup"):
+        if getattr(options, name) == "":
+            parser.error(f"--{name} is empty")
     if options.dir:
-        _make(options, Path(options.dir), print, only_looks=options.dry_run)
-        print("nothing was made" if options.dry_run else f"start it with: redraft server --dir {options.dir}")
+        for name in _INTO_ONLY:
+            if getattr(options, name) != parser.get_default(name):
+                parser.error(f"--{name} needs --into: --dir restores the whole backup")
+        if "://" in options.dir:
+            parser.error("--dir takes a directory, not a URL; use --into for a running cluster")
+        result, lines = _restore(options, Path(options.dir), dry_run=options.dry_run)
+        lines.append("nothing was made" if options.dry_run else f"start it with: redraft server --dir {options.dir}")
+        print(json.dumps(result) if options.json else "\n".join(lines))
         return 0
     reach = Reacher(options.into, options.password, tls_of(parser, options))
     with scratch("restore") as path:
         line = ProgressLine(tells_when_piped=True)
-        name = _make(options, path / "node", line.say)
+        result, lines = _restore(options, path / "node")
+        line.say("\n".join(lines))
         with served(path / "node") as connect:
             selection = Selection(options.db, options.match)
             done = LiveImport(connect, reach, selection, line, path).scan(options.existing, only_reads=options.dry_run)
     line.clear()
     done["written-by"] = "all that it has" if selection.is_whole else "what was asked for"
-    report.tell({"source": f"backup {name}", **done}, as_json=options.json)
+    report.tell({"source": f"backup {result['backup']}", **done}, as_json=options.json)
     return 0 if report.is_complete(done) else NOT_ALL
 
 
-def _make(
-    options: argparse.Namespace, path: Path, say: Callable[[str], None], *, only_looks: bool = False
-) -> str:  # fmt: skip
-    """Make a node's directory from a backup, or with `only_looks` check that this can be done; return the backup's
-    name. Raises UserError, StorageError."""
-    with opened(options.source) as store:
-        return _make_of(store, options, path, say, only_looks=only_looks)
-
-
-def _make_of(
-    store: Store, options: argparse.Namespace, path: Path, say: Callable[[str], None], *, only_looks: bool
-) -> str:  # fmt: skip
-    backup = _choose(store, options.backup, options.at)
-    for shard, file in backup.all_files():
-        if not store.is_whole(shard, file):
-            raise DamagedDataError(f"backup {backup.name} is damaged: {store.file_path(shard, file)}")
-    if store.is_cut(backup) if options.at is None else store.restorable_until_ms(backup) < options.at:
-        say(f"nothing is known of what came after {moment(store.restorable_until_ms(backup))}")
-    config = msgspec.msgpack.decode(store.file_path(0, backup.config).read_bytes(), type=ConfigLog)
-    times: dict[int, int] = {}
-
-    def log_of(copy: ShardCopy) -> Iterator[Entry]:
-        return _until(store.entries(copy.shard, copy.index + 1, copy.history), options.at)
-
-    stops = ends(backup.shards, log_of)
-    shards = [
-        RestoredShard(
-            GroupId(copy.shard),
-            [(file.name, store.file_path(copy.shard, file)) for file in copy.files],
-            _told(takewhile(partial(_is_before, stops[copy.shard]), log_of(copy)), copy.shard, times),
-        )
-        for copy in backup.shards
-    ]
+def _restore(options: argparse.Namespace, path: Path, *, dry_run: bool = False) -> tuple[dict[str, Any], list[str]]:
+    """Create a node's directory, or with `dry_run` check that this is possible. Return the report as JSON fields and as
+    lines of text. Raises UserError, StorageError."""
     require_empty(path)
-    if only_looks:
-        replayed = sum(1 for shard in shards for _ in shard.entries)
-        say(f"backup {backup.name}: {size(backup.size())}, and {replayed:,} entries of the log after it")
-    else:
-        was_there = path.exists()
-        try:
-            restore(path, config.conf, config.entries, shards)
-        except BaseException:
-            if not was_there:
-                shutil.rmtree(path, ignore_errors=True)
-            raise
-    for copy in backup.shards:
-        time_ms = times.get(copy.shard, copy.time_ms)
-        say(f"shard {copy.shard} is as of {moment(time_ms)}" if time_ms else f"shard {copy.shard} had no writes yet")
-    return backup.name
+    with opened(options.source, keep_downloads=True) as store:
+        plan = plan_restore(store, (options.backup or "").removesuffix(".json"), options.at, partial=options.partial)
+        covered, backup = plan.covered, plan.covered.backup
+        times = {copy.shard: copy.time_ms for copy in covered.copies}
+
+        def replayed(copy: ShardCopy) -> Iterator[Entry]:
+            for entry in plan.entries(store, copy):
+                times[copy.shard] = time_of(entry) or times[copy.shard]
+                yield entry
+
+        config = msgspec.msgpack.decode(store.read(covered.config_key), type=ConfigLog)
+        shards = [RestoredShard(GroupId(copy.shard), [*_files(store, copy)], replayed(copy)) for copy in covered.copies]
+        lines = [] if backup.chain else [f"backup {backup.name} was {legacy.CAVEAT}: check the times below"]
+        if dry_run:
+            count = sum(1 for shard in shards for _ in shard.entries)
+            lines.append(f"backup {backup.name}: {size(backup.size())}, and {count:,} entries of the log after it")
+        else:
+            with _undone_on_failure(path):
+                restore(path, config.conf, config.entries, shards)
+    for shard, time_ms in times.items():
+        lines.append(f"shard {shard} is as of {moment(time_ms)}" if time_ms else f"shard {shard} had no writes yet")
+    until = moment(covered.until_ms if options.at is None else min(options.at, covered.until_ms))
+    if plan.is_partial:
+        lines += [*covered.problems, f"partial restore: nothing is known of what came after {until} in some shards"]
+    elif backup.chain:
+        lines.append(f"it has every write acknowledged until {until}")
+    return {"backup": backup.name, "until": until, "partial": plan.is_partial, "dry-run": dry_run}, lines
 
 
-def _time(word: str) -> int:
-    """Unix ms of a time that a person has written."""
+def _files(store: Store, copy: ShardCopy) -> Iterator[tuple[str, Path]]:
+    for file in copy.files:
+        with store.objects.fetch(file_key(copy.shard, file)) as path:
+            yield file.name, path
+
+
+@contextmanager
+def _undone_on_failure(path: Path) -> Iterator[None]:
+    """Remove what a failed restore has created in an empty directory, so that it can be run again."""
+    require_empty(path)
+    existed, before = path.exists(), set(path.glob("*"))
     try:
-        found = datetime.fromisoformat(word)
-    except ValueError as error:
-        raise argparse.ArgumentTypeError(f"{word!r} is no time: say it as in '2026-12-23 21:11:14'") from error
-    return int((found if found.tzinfo else found.replace(tzinfo=UTC)).timestamp() * 1000)
-
-
-def _choose(store: Store, name: str, at_ms: int | None) -> Backup:
-    """The backup that is asked for, or the newest that has nothing later than a moment. Raises UserError."""
-    backup = store.find(name)
-    if at_ms is None:
-        return backup
-    backups = [each for each in store.backups() if name in ("", each.name)]
-    early = [each for each in backups if each.time_ms() <= at_ms]
-    if not early:
-        raise UserError(
-            f"redraft: the first backup that will do is of {moment(backups[0].time_ms())}, after that moment"
-        )
-    return early[-1]
-
-
-def _time_of(entry: Entry) -> int:
-    """The time of an entry; 0 if it has none."""
-    return entries.header(entry.data).time_ms if entry.kind is EntryKind.NORMAL and entry.data else 0
-
-
-def _until(found: Iterator[Entry], at_ms: int | None) -> Iterator[Entry]:
-    """Entries up to a moment."""
-    return found if at_ms is None else takewhile(lambda entry: _time_of(entry) <= at_ms, found)
-
-
-def _is_before(index: Index, entry: Entry) -> bool:
-    return entry.index < index
-
-
-def _told(found: Iterable[Entry], shard: int, times: dict[int, int]) -> Iterator[Entry]:
-    """Yield the entries, and record the time of the last one in `times`."""
-    for entry in found:
-        times[shard] = _time_of(entry) or times.get(shard, 0)
-        yield entry
+        yield
+    except DirectoryInUseError:
+        raise  # the files belong to another process
+    except BaseException:
+        for created in set(path.glob("*")) - before if existed else {path}:
+            if created.is_file():
+                created.unlink()
+            else:
+                shutil.rmtree(created, ignore_errors=True)
+        raise

@@ -174,6 +174,9 @@ NODE_METRICS: tuple[tuple[Metric, Callable[[Host], Samples]], ...] = (
         lambda node: node.process.disk_free_percent() / 100),
     _of("redraft_archive_failing", GAUGE, "Whether this node should archive the log (archive-log), and cannot.",
         lambda node: bool(node.process.archive_trouble())),
+    _of("redraft_archive_restorable_until_seconds", GAUGE,
+        "Unix time up to which all shards can be restored; 0 if this node is not archiving.",
+        lambda node: node.process.archive_until_ms() / 1000),
 
     _of("redraft_memory_limit_bytes", GAUGE, "The option maxmemory; 0 is no limit.",
         lambda node: node.settings.maxmemory),

@@ -66,6 +66,9 @@ class ProcessFacts(Protocol):
     def archive_trouble(self) -> str:
         """Why archive-log does not go on; empty while it does."""
 
+    def archive_until_ms(self) -> int:
+        """The latest restorable time; 0 if this node is not archiving."""
+
     def cpu_seconds(self) -> dict[str, float]:
         """CPU time: `sys` and `user` of the process, and the same of its children and its main thread."""
 
@@ -110,6 +113,10 @@ class NoProcess:
     def archive_status(self) -> str:
         """Nothing is archived."""
         return "off"
+
+    def archive_until_ms(self) -> int:
+        """No time is restorable."""
+        return 0
 
     def archive_trouble(self) -> str:
         """Nothing is archived, so nothing goes wrong with that."""

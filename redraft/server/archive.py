@@ -38,6 +38,8 @@ LAST_PAUSE_SECONDS = 30.0
 """The shortest and the longest pause before a process that has ended is started again."""
 SILENT_SECONDS = 60.0
 """A process that says nothing for so long is held up: it speaks every second."""
+MAX_LAG_MS = 60_000
+"""The archive counts as failing when the latest restorable time is older than this."""
 END_SECONDS = 3.0
 """How long it may take to end once it was told to."""
 NICENESS = 10
@@ -52,7 +54,8 @@ class Archive:
         self._reactor = reactor
         self.trouble = ""
         """Why archiving is held up for now; empty while it goes on."""
-        self._until_ms = 0
+        self.until_ms = 0
+        """The latest restorable time, as the archiver reports it (`cli.backup.coverage`)."""
         self._gaps = 0
         self._heard_at = 0.0
         self._last_words = ""
@@ -63,13 +66,13 @@ class Archive:
         """As INFO tells it. `standby`: another node should do it."""
         if not self._is_at_work:
             return "standby" if self._node.settings.archive_log else "off"
-        return "failing" if self.trouble else "ok" if self._until_ms else "starting"
+        return "failing" if self.trouble else "ok" if self.until_ms else "starting"
 
     def statistics(self) -> dict[str, Any]:
         """The figures that INFO shows of the archive."""
         return {
             "archive_log_status": self.status(),
-            "archive_log_until_ms": self._until_ms,
+            "archive_log_until_ms": self.until_ms,
             "archive_log_gaps": self._gaps,
             "archive_log_error": self.trouble,
         }
@@ -81,7 +84,7 @@ class Archive:
             orders = self._orders()
             self._is_at_work = orders is not None
             if orders is None:
-                self._until_ms, self.trouble, pause = 0, "", FIRST_PAUSE_SECONDS
+                self.until_ms, self.trouble, pause = 0, "", FIRST_PAUSE_SECONDS
                 await self._reactor.pause(LOOK_SECONDS)
                 continue
             began = trio.current_time()
@@ -90,6 +93,8 @@ class Archive:
                 pause = FIRST_PAUSE_SECONDS if trio.current_time() - began > LAST_PAUSE_SECONDS else pause
                 await trio.sleep(pause)
                 pause = min(2 * pause, LAST_PAUSE_SECONDS)
+            else:
+                self.until_ms = 0  # it may describe another location
 
     def _orders(self) -> Orders | None:
         """What is to be done now; None while nothing is, or another node does it."""
@@ -97,6 +102,8 @@ class Archive:
         if not settings.archive_log or not self._node.config.leads():
             return None
         listeners, tls = self._reactor.acceptor.listeners, settings.tls_cluster
+        if any(listener.socket.fileno() < 0 for listener in listeners):  # the node is shutting down
+            return None
         if not (address := own_address(listeners, tls=tls)):
             address, tls = own_address(listeners, tls=True), True
         options = peer_options(settings) if tls else {}
@@ -117,7 +124,7 @@ class Archive:
             self._complain(f"its process does not start: {reason_of(error)}")
             return
         try:
-            with suppress(PermissionError):  # it may be forbidden to services; the copies are as good without it
+            with suppress(OSError):  # it may be forbidden to services; the copies are as good without it
                 os.setpriority(os.PRIO_PROCESS, process.pid, NICENESS)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._watch, orders, nursery.cancel_scope)
@@ -154,20 +161,24 @@ class Archive:
             log.info("archive-log: there is another backup, %s", told.backup)
         if told.gap:
             self._gaps += 1
-            log.warning("archive-log: %s", told.gap)
+            self.until_ms = 0
+        if told.until_ms:
+            self.until_ms = told.until_ms
         if told.trouble:
             self._last_words = told.trouble
             self._complain(told.trouble)
-        if told.until_ms:
+        elif told.until_ms and self._node.state_us() // 1000 - told.until_ms > MAX_LAG_MS:
+            self._complain(f"the latest restorable time is more than {MAX_LAG_MS // 1000} s old")
+        elif told.until_ms:
             if self.trouble:
                 log.info("archive-log: it goes on")
-            self._until_ms, self._last_words, self.trouble = told.until_ms, "", ""
+            self._last_words = self.trouble = ""
 
     async def _watch(self, orders: Orders, scope: trio.CancelScope) -> None:
         """Cancel `scope` when the orders change; until then, complain if the process is silent for too long."""
         while self._orders() == orders:
             if trio.current_time() - self._heard_at > SILENT_SECONDS:
-                self._complain(f"{orders.place} takes nothing, and does not refuse it")
+                self._complain(f"{orders.place} does not respond")
             await self._reactor.pause(LOOK_SECONDS)
         scope.cancel()
 

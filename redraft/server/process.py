@@ -147,6 +147,10 @@ class SystemProcess:
         """What this node does for archive-log."""
         return self.archive.status() if self.archive is not None else "off"
 
+    def archive_until_ms(self) -> int:
+        """The latest restorable time; 0 if this node is not archiving."""
+        return self.archive.until_ms if self.archive is not None else 0
+
     def archive_trouble(self) -> str:
         """Why archive-log does not go on; empty while it does."""
         return self.archive.trouble if self.archive is not None else ""

@@ -57,9 +57,9 @@ class RestoredShard(NamedTuple):
 
 
 def require_empty(path: Path) -> None:
-    """Raises UserError if there is something in a directory that is to be made."""
+    """Raise UserError unless `path` is missing, empty, or a new volume that holds only lost+found."""
     try:
-        is_used = path.exists() and any(path.iterdir())
+        is_used = path.exists() and any(each.name != "lost+found" for each in path.iterdir())
     except OSError as error:
         raise UserError(f"redraft: {path}: {reason_of(error)}") from error
     if is_used:

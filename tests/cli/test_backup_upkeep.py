@@ -1,50 +1,84 @@
-"""A process that follows the logs shares its directory with backups that other processes take."""
+"""The archiver keeps taking backups, pruning and auditing, whatever the store does."""
 
 from __future__ import annotations
 
 import time
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
-from msgspec import structs
 
-from redraft.cli.backup import upkeep
-from redraft.cli.backup.store import Backup, InUseError, ShardCopy, Store
-from redraft.cli.backup.take import Taker
-from redraft.server.snapshot_files import File
+from redraft.cli.backup.objects import Directory, InUseError, StoreError
+from support.backup_fakes import Archiver, FakeCluster, MemoryObjects, restored, verified
 
 
-def test_new_shards_are_added_to_a_backup_that_is_still_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Meanwhile `redraft backup --keep 1` has taken another one, and removed the files of the first."""
-    store = Store(tmp_path)
-    first = Backup(1, "a", 1, "", "c", [ShardCopy(1, 1, 1, 0, [])], File("config", 0, 0))
-    second = structs.replace(first, name="b", taken_ms=2)
-    store.finish(first)
-    extended = []
+def test_backups_and_pruning_continue_while_every_request_meets_new_writes() -> None:
+    cluster, objects = FakeCluster(2), MemoryObjects(is_local=False)
+    archiver = Archiver(cluster, objects, keep=1).settle()
+    archiver.write_rounds(3)
+    old = {*objects.sizes(), *objects.sizes("log/"), *objects.sizes("files/1/")}
+    objects.interfere = lambda _: cluster.write(1)
+    archiver.step(backup=True)
+    objects.interfere = lambda _: None
+    assert old.isdisjoint(objects.data)
+    assert (restored(archiver.settle().store), archiver.gaps) == (cluster.state(), [])
 
-    def catch_up(_: Backup) -> int:
-        store.finish(second)
-        store.keep(1)
-        return 0
 
-    def with_new_shards(backup: Backup) -> Backup:
-        extended.append(backup)
-        with store.lock("take", waits=False):
-            pytest.fail("another process might remove the backup's files meanwhile")
+def test_store_errors_are_retried_with_backoff() -> None:
+    def throttle(_: str) -> None:
+        raise StoreError("SlowDown")
 
-    taker = Mock(newest=store.find, with_new_shards=with_new_shards)
-    monkeypatch.setattr(upkeep, "Follower", lambda *_: Mock(catch_up=catch_up, is_of_all=lambda _: False))
+    cluster, objects = FakeCluster(2), MemoryObjects(is_local=False)
+    archiver = Archiver(cluster, objects).settle()
+    cluster.write(1)
+    objects.interfere = throttle
+    assert ([archiver.step() for _ in range(7)], archiver.trouble) == ([0.25, 0.5, 1, 2, 4, 8, 8], "SlowDown")
+    objects.interfere = lambda _: None
+    assert (restored(archiver.settle().store), archiver.gaps, archiver.trouble) == (cluster.state(), [], "")
+
+
+def test_nothing_is_written_below_an_unmounted_volume(tmp_path: Path) -> None:
+    path = tmp_path / "mount"
+    archiver = Archiver(FakeCluster(2), Directory(path, create=True)).settle()
+    archiver.write_rounds(1)
+    until_ms, volume = archiver.until_ms, path.rename(tmp_path / "volume")
+    path.mkdir()
+    archiver.write_rounds(3)
+    assert (archiver.until_ms, "have disappeared" in archiver.trouble, [*path.iterdir()]) == (until_ms, True, [])
+    volume.rename(path)
+    assert (restored(archiver.settle().store), archiver.gaps, archiver.trouble) == (archiver.cluster.state(), [], "")
+
+
+@pytest.mark.parametrize("folder", ["log/2/", "files/2/", "chains/"])
+def test_a_lost_object_is_reported_and_followed_by_a_new_backup(folder: str) -> None:
+    objects = MemoryObjects(is_local=False)
+    archiver = Archiver(FakeCluster(2), objects).settle()
+    archiver.write_rounds(2)
+    objects.delete(max(objects.sizes(folder)))
+    assert len(archiver.settle().gaps) == 1
+    assert archiver.until_ms == verified(archiver.store)[0].until_ms
+    assert restored(archiver.store) == archiver.cluster.state()
+
+
+def test_a_manual_backup_joins_the_chain_and_covers_later_shards() -> None:
+    cluster, objects = FakeCluster(2), MemoryObjects(is_local=True)
+    archiver = Archiver(cluster, objects).settle()
+    archiver.write_rounds(2)
+    Archiver(cluster, objects, keep=1).upkeep.take()
+    cluster.logs[3] = []
+    archiver.write_rounds(2)
+    assert (len(verified(archiver.store)), archiver.gaps, restored(archiver.store)) == (1, [], cluster.state())
+
+
+def test_only_one_archiver_uses_a_directory(tmp_path: Path) -> None:
+    first = Archiver(FakeCluster(1), Directory(tmp_path)).settle()
     with pytest.raises(InUseError):
-        upkeep.Upkeep(store, taker, Mock(), keep=0).follow(float("inf"))
-    assert extended == [second]
+        Archiver(first.cluster, Directory(tmp_path)).step()
 
 
-def test_a_backup_is_the_newest_though_the_clock_was_set_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    store = Store(tmp_path)
-    taker = Taker(Mock(), store, 0)
-    for number, seconds in enumerate((2_000_000_000, 1_000_000_000)):
-        monkeypatch.setattr(time, "time_ns", Mock(return_value=seconds * 10**9))
-        taker._finish(Backup(1, "", number, "", "c", [ShardCopy(1, 1, 1, 0, [])], File("config", 0, 0)))
-    store.keep(1)
-    assert [backup.taken_ms for backup in store.backups()] == [1]
+def test_the_last_backup_is_kept_although_the_clock_was_set_back(monkeypatch: pytest.MonkeyPatch) -> None:
+    archiver = Archiver(FakeCluster(1), MemoryObjects(is_local=True), keep=1)
+    archiver.upkeep.take()
+    archiver.cluster.write(1)
+    monkeypatch.setattr(time, "time_ns", lambda: 10**18)
+    archiver.upkeep.take()
+    assert (len(verified(archiver.store)), restored(archiver.store)) == (1, archiver.cluster.state())

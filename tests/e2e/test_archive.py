@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 import redis
 
-from redraft.cli.backup.store import Store
 from redraft.cli.offline import moment
 from support.certificates import Authority
 from support.command_line import redraft
@@ -78,7 +77,7 @@ def test_any_moment_can_be_restored_also_from_before_the_node_was_killed(tmp_pat
     wait_archived(client)
     assert (storage(client)["archive_log_status"], storage(client)["archive_log_gaps"]) == ("ok", 0)
     server.stop()
-    assert len(Store(place).backups()) == 1
+    assert len(list(place.glob("*.json"))) == 1
     status, text = redraft(
         "restore", "--from", place, "--dir", tmp_path / "empty", "--at", moment(empty_ms), "--dry-run"
     )
@@ -99,7 +98,7 @@ def test_a_new_shard_is_archived_from_its_first_second_on(tmp_path: Path) -> Non
     client.flushall()
     wait_archived(client)
     server.stop()
-    assert len({backup.taken_ms for backup in Store(place).backups()}) == 1, "nothing was copied anew"
+    assert len(list(place.glob("*.json"))) == 1, "nothing was copied anew"
     assert restored(place, tmp_path / "restored", moment_ms, *keys) == [b"new"] * len(keys)
 
 
@@ -121,10 +120,10 @@ def test_what_the_log_let_go_of_is_a_gap_that_is_told(tmp_path: Path) -> None:
     wait_archived(client)
     assert storage(client)["archive_log_gaps"] == 1
     server.wait_printed("between there and the next backup no moment can be restored")
-    last_ms = now_ms(client)
+    last_ms = storage(client)["archive_log_until_ms"]
     server.stop()
     status, text = redraft("restore", "--from", place, "--dir", tmp_path / "lost", "--at", moment(lost_ms))
-    assert (status, "nothing is known of what came after" in text) == (0, True)
+    assert (status, "nearest earlier" in text, "nearest later" in text) == (1, True, True)
     assert restored(place, tmp_path / "last", last_ms, "a") == [b"3"]
 
 
@@ -145,8 +144,9 @@ def test_what_a_power_cut_took_is_not_joined_with_what_came_after(tmp_path: Path
         client.incr("lost")
         client.set("a", str(number))
     wait_archived(client)
-    lost_ms = now_ms(client)
+    lost_ms = storage(client)["archive_log_until_ms"]
     server.kill()
+    killed_ms = time.time_ns() // 1_000_000
 
     shutil.rmtree(node)
     shutil.copytree(tmp_path / "synced", node)
@@ -163,12 +163,12 @@ def test_what_a_power_cut_took_is_not_joined_with_what_came_after(tmp_path: Path
     server.wait_printed("have lost the last entries of shard 1 that were archived")
     client.incr("b")
     wait_archived(client)
-    last_ms = now_ms(client)
+    last_ms = storage(client)["archive_log_until_ms"]
     server.stop()
     assert restored(place, tmp_path / "lost", lost_ms, "a", "lost", "b") == [b"4", b"5", None]
     assert restored(place, tmp_path / "last", last_ms, "a", "lost", "b") == [b"0", None, b"21"]
     first, _ = redraft("backup", "list", place)[1].splitlines()
-    assert first.split("until ")[1] <= moment(lost_ms), "its log ends where the power failed"
+    assert first.split("until ")[1] <= moment(killed_ms), "its log ends where the power failed"
 
 
 def test_a_place_that_takes_nothing_is_told_of_and_tried_again(tmp_path: Path) -> None:
@@ -177,6 +177,8 @@ def test_a_place_that_takes_nothing_is_told_of_and_tried_again(tmp_path: Path) -
     server = Server(tmp_path / "node").wait_ready()
     client, node = server.client(), f"127.0.0.1:{server.port}"
     assert storage(client)["archive_log_status"] == "off"
+    with pytest.raises(redis.ResponseError, match="gs:// URL is not supported"):
+        client.config_set("archive-log", "gs://bucket/x")
     client.config_set("archive-log", str(place))
     eventually(lambda: storage(client)["archive_log_status"] == "failing")
     assert client.set("a", "1")
@@ -217,9 +219,9 @@ def test_whoever_leads_next_goes_on_where_the_last_one_ended(tmp_path: Path) -> 
         (second,) = archivers(*cluster.others(first))
         wait_archived(cluster.client(second))
         assert storage(cluster.client(second))["archive_log_gaps"] == 0
-        last_ms = now_ms(client)
+        last_ms = storage(cluster.client(second))["archive_log_until_ms"]
     finally:
         cluster.stop()
-    assert len(Store(place).backups()) == 1
+    assert len(list(place.glob("*.json"))) == 1
     assert restored(place, tmp_path / "first", moment_ms, *keys) == [b"old"] * len(keys)
     assert restored(place, tmp_path / "last", last_ms, *keys) == [b"new"] * len(keys)

@@ -17,8 +17,11 @@ from typing import Any
 import pytest
 from storage.test_checkpoints import flip
 
+from redraft.cli.backup.follower import Follower
+from redraft.cli.backup.objects import Directory
+from redraft.cli.backup.source import Source
 from redraft.cli.backup.store import Store
-from redraft.cli.backup.take import Follower, Taker
+from redraft.cli.backup.take import Taker
 from redraft.cli.client import Reacher
 from support.command_line import redraft, told
 from support.processes import Server
@@ -108,17 +111,17 @@ def test_keys_that_move_while_a_backup_is_taken_are_in_it(
             begun.append(shard)
             _move_to_the_end(client, words)
 
-    store = Store(tmp_path / "backups", makes=True)
+    store = Store(Directory(tmp_path / "backups", create=True))
     _taker(server, store).take(move_once)
     assert _restored_keys(store, tmp_path) == [b"v"] * len(KEYS)
 
 
 def test_functions_that_are_loaded_while_a_backup_is_taken_are_on_all_shards(server: Server, tmp_path: Path) -> None:
-    client, store = server.client(), Store(tmp_path / "backups", makes=True)
+    client, store = server.client(), Store(Directory(tmp_path / "backups", create=True))
     code = "#!lua name=l\nredis.register_function('f', function(keys) return redis.call('GET', keys[1]) end)"
     client.mset(dict.fromkeys(KEYS, "v"))
     _taker(server, store).take(lambda shard, *_: client.function_load(code, replace=True) if shard == 1 else None)
-    assert redraft("restore", "--from", store.path, "--dir", tmp_path / "new")[0] == 0
+    assert redraft("restore", "--from", store.name, "--dir", tmp_path / "new")[0] == 0
     node = restored(tmp_path / "new")
     again = node.client()
     assert [again.fcall("f", 1, key) for key in KEYS] == [b"v"] * len(KEYS)
@@ -129,52 +132,46 @@ def test_keys_that_went_to_a_shard_of_which_there_is_nothing_are_restored_where_
     server: Server, tmp_path: Path
 ) -> None:
     """The log was followed until its shard had deleted them."""
-    client, store = server.client(), Store(tmp_path / "backups", makes=True)
-    taker = _taker(server, store)
-    backup, follower = taker.take(lambda *_: None), Follower(taker, store)
+    client, store = server.client(), Store(Directory(tmp_path / "backups", create=True))
+    follower = _follower(server, store)
     client.mset(dict.fromkeys(KEYS, "v"))
-    follower.step(backup)
-    assert follower.is_of_all(backup)
     _move_to_the_end(client, "SPLIT 3")
-    follower.step(backup)
-    assert not follower.is_of_all(backup)
-    assert _restored_keys(store, tmp_path) == [b"v"] * len(KEYS)
+    follower.step()
+    shutil.rmtree(tmp_path / "backups/log/4")
+    status, text = redraft("restore", "--from", store.name, "--dir", tmp_path / "new")
+    assert (status, "log of shard 4" in text) == (1, True)
+    assert _restored_keys(store, tmp_path, "--partial") == [b"v"] * len(KEYS)
 
 
 def test_what_is_written_to_a_new_shard_can_be_restored_from_its_first_second_on(
     server: Server, tmp_path: Path
 ) -> None:
-    client, store = server.client(), Store(tmp_path / "backups", makes=True)
-    taker = _taker(server, store)
+    client, store = server.client(), Store(Directory(tmp_path / "backups", create=True))
     client.mset(dict.fromkeys(KEYS, "old"))
-    backup, follower = taker.take(lambda *_: None), Follower(taker, store)
-    follower.catch_up(backup)
+    follower = _follower(server, store)
+    follower.step()
     _move_to_the_end(client, "SPLIT 3")
     client.mset(dict.fromkeys(KEYS, "new"))
-    copied = taker.copied_bytes
-    backup = taker.with_new_shards(backup)
-    follower.catch_up(backup)
-    assert follower.is_of_all(backup)
-    assert taker.copied_bytes == copied, "the log is all that there is to copy"
+    follower.step()
     client.mset(dict.fromkeys(KEYS, "later"))
     assert _restored_keys(store, tmp_path) == [b"new"] * len(KEYS)
 
 
 def test_a_moment_in_the_middle_of_a_split_or_of_a_merge_has_all_keys(server: Server, tmp_path: Path) -> None:
     """The moments are those of their first bulks. The merge's moment needs all bulks of the split, too."""
-    client, store = server.client(), Store(tmp_path / "backups", makes=True)
-    taker, keys = _taker(server, store), [f"{{a}}{number}" for number in range(2500)]  # the split moves their slot
-    backup, follower = taker.take(lambda *_: None), Follower(taker, store)
+    client, store = server.client(), Store(Directory(tmp_path / "backups", create=True))
+    keys = [f"{{a}}{number}" for number in range(2500)]  # the split moves their slot
+    follower = _follower(server, store)
     client.mset(dict.fromkeys(keys, "v"))
     client.set(keys[0], "long" * 50_000, px=900_000)
     wanted = client.mget(keys), client.pexpiretime(keys[0]), len(keys)
     _move_to_the_end(client, "SPLIT 3")
     client.execute_command("REDRAFT", "MERGE", 1, 4)
     eventually(lambda: "CLEAR" in _steps(server, 1))
-    follower.catch_up(taker.with_new_shards(backup))
+    follower.step()
     for shard in (4, 1):
         path, first_ms = tmp_path / f"new{shard}", _steps(server, shard)["BULK"][0]
-        status, text = redraft("restore", "--from", store.path, "--dir", path, "--at", _written(first_ms))
+        status, text = redraft("restore", "--from", store.name, "--dir", path, "--at", _written(first_ms))
         assert status == 0, text
         status, text = redraft("log", "dump", path, "--group", shard, "--kind", "internal")
         assert (status, '"BULK"' in text, '"OWN"' in text) == (0, True, False)
@@ -196,7 +193,16 @@ def _steps(server: Server, shard: int) -> dict[str, list[int]]:
 
 
 def _taker(server: Server, store: Store) -> Taker:
-    return Taker(Reacher(f"127.0.0.1:{server.port}", "", None), store)
+    return Taker(_source(server), store)
+
+
+def _source(server: Server) -> Source:
+    return Source(Reacher(f"127.0.0.1:{server.port}", "", None))
+
+
+def _follower(server: Server, store: Store) -> Follower:
+    """A follower of a new backup's chain."""
+    return Follower(_source(server), store, store.head(_taker(server, store).take(lambda *_: None).chain))
 
 
 def _move_to_the_end(client: Any, words: str) -> None:
@@ -209,8 +215,8 @@ def _move_to_the_end(client: Any, words: str) -> None:
         names = [argv[2] for _, _, logged in told for argv in logged if len(argv) > 2]
 
 
-def _restored_keys(store: Store, tmp_path: Path) -> Any:
-    status, text = redraft("restore", "--from", store.path, "--dir", tmp_path / "new")
+def _restored_keys(store: Store, tmp_path: Path, *options: str) -> Any:
+    status, text = redraft("restore", "--from", store.name, "--dir", tmp_path / "new", *options)
     assert status == 0, text
     node = restored(tmp_path / "new")
     values = node.client().mget(KEYS)
@@ -249,6 +255,9 @@ def test_a_full_disk_ends_a_restore_with_a_sentence_and_leaves_nothing(
     monkeypatch.setattr(shutil, "copyfile", refuse)
     status, text = redraft("restore", "--from", tmp_path / "backups", "--dir", tmp_path / "new")
     assert (status, "No space left on device" in text, (tmp_path / "new").exists()) == (1, True, False)
+    (tmp_path / "volume/lost+found").mkdir(parents=True)
+    assert "No space left" in redraft("restore", "--from", tmp_path / "backups", "--dir", tmp_path / "volume")[1]
+    assert os.listdir(tmp_path / "volume") == ["lost+found"]
 
 
 def test_changes_are_told_in_order_and_once(server: Server) -> None:

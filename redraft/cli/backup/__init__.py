@@ -1,1 +1,7 @@
-"""Backups: a directory that a running cluster is copied to, and how a new one is made of it."""
+"""Backups and the log archive.
+
+* Storage: `objects` and `bucket` hold bytes, `store` names them, and `records`, `segments` and `legacy` define formats.
+* Writing: `source` reads the cluster, `take` copies images, `follower` copies logs, `upkeep` schedules both and
+  `pruning` removes old backups.
+* Reading: `coverage` decides which times are restorable, and `plan` chooses what a restore replays.
+"""

@@ -1,119 +1,114 @@
-"""Backups in a bucket of S3, or of another service with its protocol.
-
-While a command runs, a local directory mirrors the bucket. Each object is a sparse file of the same name and size
-there, and is downloaded when it is first read. Each file that is written is uploaded at once.
-
-Credentials, the region and other servers (`AWS_ENDPOINT_URL`) are named as for Amazon's own tools. Nothing in a bucket
-can be locked: the operator must see to it that only one process at a time takes backups there. Should two processes
-follow the log for a moment, nothing is lost: each writes segments of its own, and entries that are there twice are read
-once.
-"""
+"""Objects in an S3 bucket. boto3 finds the credentials and the endpoint, and retries throttling and transient errors
+with exponential backoff."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
+import secrets
+from collections.abc import Iterable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 from typing import Any
-from urllib.parse import urlsplit
 
-from redraft.cli.backup.store import FILES, LOG, Mirror, Store
-from redraft.cli.scratch import scratch
+from redraft.archive_location import BucketUrl
+from redraft.cli.backup.objects import MissingError, Objects, StoreError, explained
 from redraft.errors import UserError
 
-SCHEME = "s3://"
-SEGMENT_BYTES = 4 << 20
-"""A segment of the log is sent whole each time that it has grown."""
+MAX_ATTEMPTS = 6
+"""Attempts per request, unless AWS_MAX_ATTEMPTS is set."""
+MAX_CONNECTIONS = 40
+TIMEOUT_SECONDS = 20
 
 
-@contextmanager
-def opened(place: str, *, makes: bool = False) -> Iterator[Store]:
-    """The backups in a directory, or at `s3://BUCKET/PREFIX`. Raises UserError."""
-    if not place.startswith(SCHEME):
-        yield Store(Path(place), makes=makes)
-        return
-    with scratch("s3") as directory:
-        bucket = Bucket(place, directory)
-        bucket.look()
-        yield Store(directory, mirror=bucket, segment_bytes=SEGMENT_BYTES)
+class Bucket(Objects):
+    """The objects below one prefix."""
 
+    is_local = False
 
-class Bucket(Mirror):
-    """The objects below one prefix, and the directory that stands for them."""
-
-    can_lock = False
-
-    def __init__(self, place: str, directory: Path) -> None:
-        """Raises UserError."""
+    def __init__(self, url: BucketUrl, scratch: Path, *, keep_downloads: bool = False) -> None:
+        """Transfers pass through files in `scratch`. With `keep_downloads`, fetched files stay there and are reused.
+        Raises UserError."""
         try:
             import boto3
             from boto3.exceptions import Boto3Error
+            from botocore.config import Config
             from botocore.exceptions import BotoCoreError, ClientError
         except ImportError as error:
             raise UserError("redraft: for s3:// install boto3 too: pip install 'redraft[s3]'") from error
-        url = urlsplit(place)
-        self.name = place
-        self._bucket, self._prefix = url.netloc, url.path.strip("/")
-        self._directory = directory
-        self._errors = (Boto3Error, BotoCoreError, ClientError)
-        self._here: set[Path] = set()
-        """The files whose contents are on the local disk."""
+        self.name = f"s3://{url.bucket}/{url.prefix}".rstrip("/")
+        self._bucket, self._prefix = url.bucket, f"{url.prefix}/" if url.prefix else ""
+        self._scratch, self._keep_downloads = scratch, keep_downloads
+        self._downloads: dict[str, Path] = {}
+        self._errors = (Boto3Error, BotoCoreError, ClientError, ValueError)  # the last: a malformed AWS_ setting
+        attempts = {} if "AWS_MAX_ATTEMPTS" in os.environ else {"total_max_attempts": MAX_ATTEMPTS}
+        config = Config(
+            retries={"mode": "standard", **attempts},
+            max_pool_connections=MAX_CONNECTIONS,
+            connect_timeout=TIMEOUT_SECONDS,
+            read_timeout=TIMEOUT_SECONDS,
+        )
         with self._explained():
-            self._client: Any = boto3.client("s3")
+            self._client: Any = boto3.client("s3", config=config)
 
-    def look(self) -> None:
-        """List the bucket, and make a sparse file for each object. Raises UserError."""
-        prefix = self._prefix + "/" if self._prefix else ""
+    def sizes(self, prefix: str = "") -> dict[str, int]:
         with self._explained():
-            for page in self._client.get_paginator("list_objects_v2").paginate(Bucket=self._bucket, Prefix=prefix):
-                for each in page.get("Contents", ()):
-                    parts = each["Key"][len(prefix) :].split("/")
-                    if not {"", ".", ".."}.isdisjoint(parts):
-                        continue  # a folder that a console has made, or a name that may lead out of the directory
-                    path = self._directory.joinpath(*parts)
-                    path.parent.mkdir(parents=True, exist_ok=True)
-                    path.touch()
-                    os.truncate(path, each["Size"])
+            pages = self._client.get_paginator("list_objects_v2").paginate(
+                Bucket=self._bucket, Prefix=self._prefix + prefix, **({} if prefix else {"Delimiter": "/"})
+            )
+            listed = (each for page in pages for each in page.get("Contents", ()))
+            return {each["Key"].removeprefix(self._prefix): each["Size"] for each in listed}
 
-    def bring(self, path: Path) -> None:
-        """Raises UserError."""
-        if path not in self._here and path.exists():
+    @contextmanager
+    def fetch(self, key: str) -> Iterator[Path]:
+        path = self._downloads.get(key) or self._download(key)
+        try:
+            with explained(path, missing=StoreError):
+                yield path
+        finally:
+            if self._keep_downloads:
+                self._downloads[key] = path
+            else:
+                path.unlink(missing_ok=True)
+
+    def _download(self, key: str) -> Path:
+        path = self._scratch / secrets.token_hex()
+        try:
             with self._explained():
-                self._client.download_file(self._bucket, self._key(path), str(path))
-            self._here.add(path)
+                self._client.download_file(self._bucket, self._prefix + key, str(path))
+        except StoreError as error:
+            if key not in self.sizes(key):
+                raise MissingError(f"redraft: {self.name}/{key} does not exist") from error
+            raise
+        return path
 
-    def keep(self, path: Path) -> None:
-        """Raises UserError."""
+    def put(self, key: str, pieces: Iterable[bytes]) -> None:
+        path = self._scratch / secrets.token_hex()
+        try:
+            with self._explained():
+                with path.open("wb") as file:
+                    file.writelines(pieces)
+                self._client.upload_file(str(path), self._bucket, self._prefix + key)
+        finally:
+            path.unlink(missing_ok=True)
+
+    def append(self, key: str, offset: int, data: bytes) -> None:
+        raise StoreError(f"redraft: {self.name}: S3 objects cannot be appended to")
+
+    def delete(self, key: str) -> None:
         with self._explained():
-            self._client.upload_file(str(path), self._bucket, self._key(path))
-        self._here.add(path)
-        if path.is_relative_to(self._directory / FILES):  # these are large, and nobody reads them soon
-            self._let_go(path)
-        elif path.is_relative_to(self._directory / LOG) and path.name.isdecimal():
-            # Nothing is added to the segments before this one.
-            for each in [each for each in self._here if each.parent == path.parent and each.name < path.name]:
-                self._let_go(each)
+            self._client.delete_object(Bucket=self._bucket, Key=self._prefix + key)
 
-    def _let_go(self, path: Path) -> None:
-        """Free the local contents of a file; it keeps its size."""
-        size = path.stat().st_size
-        os.truncate(path, 0)
-        os.truncate(path, size)
-        self._here.discard(path)
+    def lock(self, purpose: str, *, waits: bool) -> AbstractContextManager[None]:
+        """S3 has no locks. Two archivers may overlap during a failover; their segments have distinct names."""
+        return nullcontext()
 
-    def drop(self, path: Path) -> None:
-        """Raises UserError."""
-        with self._explained():
-            self._client.delete_object(Bucket=self._bucket, Key=self._key(path))
-        self._here.discard(path)
-
-    def _key(self, path: Path) -> str:
-        return "/".join(filter(None, (self._prefix, *path.relative_to(self._directory).parts)))
+    def reattach(self) -> None:
+        """A bucket is not mounted, so there is nothing to do."""
 
     @contextmanager
     def _explained(self) -> Iterator[None]:
         try:
-            yield
+            with explained(self._scratch, missing=StoreError):
+                yield
         except self._errors as error:
-            raise UserError(f"redraft: {self.name}: {error}") from error
+            raise StoreError(f"redraft: {self.name}: {error}") from error

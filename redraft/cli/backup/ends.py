@@ -1,67 +1,74 @@
-"""How far the logs of several shards can be restored together.
+"""How far the logs of several shards can be replayed together across slot migrations, splits and merges.
 
-A shard deletes keys once another one owns their slots (`keyspace.ownership`). If the new owner's archived log ends
-before it became the owner, or is missing, no restored shard would have these keys. So the old owner's log is restored
-only up to the entry at which it began to delete.
+A shard deletes keys once another owns their slots (`keyspace.ownership`). If the new owner's log ends before it took
+ownership, no restored shard would have those keys. The old owner's log must then end before it starts deleting.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from redraft.cli.backup.store import FOREVER, ShardCopy
-from redraft.ids import Index
+from redraft.cli.backup.records import ShardCopy, time_of
 from redraft.raft.messages import Entry, EntryKind
-from redraft.shard import entry as entries
-from redraft.slots import in_ranges
+from redraft.shard.entry import commands
+from redraft.slots import bits_of
+
+SEAL, OWN, DELETE = "seal", "own", "delete"
 
 
-class _Deletes(NamedTuple):
-    """The entry at which a shard begins to delete the keys of slots that have moved away."""
+class Step(NamedTuple):
+    """A step of a slot migration in one shard's log."""
 
-    at: Index
-    move: bytes
-    slots: frozenset[int]
-
-
-def ends(copies: Sequence[ShardCopy], logs: Callable[[ShardCopy], Iterable[Entry]]) -> dict[int, Index]:
-    """The index before which each shard's log is to end, by its number; `logs` gives the entries that follow a copy."""
-    found = {copy.shard: FOREVER for copy in copies}
-    owned: dict[int, dict[bytes, Index]] = {}
-    deletes: dict[int, list[_Deletes]] = {}
-    for copy in copies:
-        owned[copy.shard], deletes[copy.shard] = _moves(logs(copy))
-
-    def is_kept(shard: int, each: _Deletes) -> bool:
-        others = [copy for copy in copies if copy.shard != shard]
-        copied = frozenset[int]().union(*(in_ranges(copy.slots) for copy in others))
-        is_owned = any(owned[copy.shard].get(each.move, FOREVER) < found[copy.shard] for copy in others)
-        return is_owned or each.slots <= copied
-
-    changed = True
-    while changed:
-        changed = False
-        for shard, begun in deletes.items():
-            lost = next((each.at for each in begun if each.at < found[shard] and not is_kept(shard, each)), None)
-            if lost is not None:
-                found[shard], changed = lost, True
-    return found
+    kind: str
+    move: int
+    at: int
+    """The entry's index."""
+    time_ms: int
+    slots: int = 0
+    """For DELETE, the slots as a bit mask."""
 
 
-def _moves(log: Iterable[Entry]) -> tuple[dict[bytes, Index], list[_Deletes]]:
-    """Where a shard becomes the owner by each move, and where it begins to delete."""
-    owned: dict[bytes, Index] = {}
-    deletes = []
-    for entry in log:
-        if entry.kind is not EntryKind.NORMAL or b"REDRAFT" not in entry.data:
-            continue
-        for _, argv in entries.commands(entry.data):
+def steps_in(entry: Entry) -> Iterator[Step]:
+    """The migration steps in an entry."""
+    if entry.kind is EntryKind.NORMAL and b"REDRAFT" in entry.data:
+        for _, argv in commands(entry.data):
             match argv:
-                case [b"REDRAFT", b"OWN", move, *_]:
-                    owned[move] = entry.index
+                case [b"REDRAFT", b"SEAL" | b"OWN" as name, move, *_]:
+                    yield Step(OWN if name == b"OWN" else SEAL, int(move), entry.index, time_of(entry))
                 case [b"REDRAFT", b"DECLINE", move, _, slots, b""]:
-                    pairs = [pair.split(b"-") for pair in slots.split(b",")]
+                    pairs = (pair.split(b"-") for pair in slots.split(b",") if pair)
                     ranges = tuple((int(first), int(last)) for first, last in pairs)
-                    deletes.append(_Deletes(entry.index, move, in_ranges(ranges)))
-    return owned, deletes
+                    yield Step(DELETE, int(move), entry.index, time_of(entry), bits_of(ranges))
+
+
+def unsafe_deletes(
+    copies: Sequence[ShardCopy], steps: Mapping[int, Sequence[Step]], ends: Mapping[int, int]
+) -> dict[int, Step]:
+    """The step before which a shard's replay must stop, for each shard that cannot be replayed to its index in
+    `ends`."""
+    stops: dict[int, Step] = {}
+
+    def replayed(shard: int, kind: str) -> list[Step]:
+        end = stops[shard].at - 1 if shard in stops else ends[shard]
+        return [step for step in steps[shard] if step.kind == kind and step.at <= end]
+
+    def is_safe(shard: int, delete: Step) -> bool:
+        missing = delete.slots
+        for copy in copies:
+            if copy.shard == shard:
+                continue
+            if any(step.move == delete.move for step in replayed(copy.shard, OWN)):
+                return True
+            copied = bits_of(copy.slots)
+            for step in replayed(copy.shard, DELETE):
+                if step.move < delete.move:  # the slots left after the copy was made, and are now moving back
+                    copied &= ~step.slots
+            missing &= ~copied
+        return not missing
+
+    while unsafe := {
+        shard: step for shard in ends for step in reversed(replayed(shard, DELETE)) if not is_safe(shard, step)
+    }:
+        stops |= unsafe
+    return stops

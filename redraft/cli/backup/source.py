@@ -1,0 +1,276 @@
+"""A running cluster as the source of backups: checkpoints, log entries and images, over the client protocol."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from redraft.cli.backup.records import Checkpoint, ConfigLog, Position, ShardCopy
+from redraft.cli.client import NO_ANSWER, NodeClient, Reacher, RefusedError, maps, pairs
+from redraft.errors import UserError
+from redraft.raft.messages import ConfState, Entry
+from redraft.server.snapshot_files import File
+
+PIECE_BYTES = 1 << 20
+COPY_SECONDS = 600.0
+"""A node may have to flush a large memtable before it can copy an image."""
+REPLY_SECONDS = 10.0
+CATCH_UP_SECONDS = 20.0
+POLL_SECONDS = 0.05
+REDIAL_SECONDS = 600.0
+"""How long a checkpoint does without a leader that this process could not connect to."""
+
+_entries = msgspec.msgpack.Decoder(list[Entry])
+
+View = dict[int, dict[str, Any]]
+"""One node's reply to REDRAFT SHARDS, by shard."""
+
+
+class GapError(UserError):
+    """A chain cannot be continued."""
+
+
+class CompactedError(GapError):
+    """The nodes have discarded entries that were not archived yet."""
+
+    def __init__(self, shard: int) -> None:
+        super().__init__(f"redraft: the nodes discarded entries of shard {shard} before they were archived")
+
+
+class DivergedError(GapError):
+    """A shard has lost entries that are archived."""
+
+    def __init__(self, shard: int) -> None:
+        super().__init__(
+            f"redraft: the nodes have lost the last entries of shard {shard} that were archived (a power failure"
+            " without appendfsync always, or disks rolled back)"
+        )
+
+
+class NoLeaderError(UserError):
+    """A shard has no leader, so no checkpoint can be made. `indexes` are known to be committed nevertheless."""
+
+    def __init__(self, shard: int, indexes: dict[int, int]) -> None:
+        super().__init__(f"redraft: shard {shard} has no leader", exit_code=NO_ANSWER)
+        self.indexes = indexes
+
+
+class Source:
+    """Connections to a cluster. All methods raise UserError, after which the caller must `disconnect`. Only `read` and
+    `wait_for` may be called concurrently."""
+
+    def __init__(self, reach: Reacher) -> None:
+        self._reach = reach
+        self._lock = threading.Lock()
+        self._cluster = ""
+        self._nodes: dict[int, NodeClient] = {}
+        """Open connections by node id. The first is to the entry node, the one that the user named."""
+        self._replicas: dict[int, NodeClient] = {}
+        self._settled_terms: dict[int, int] = {}
+        """For each shard, the term in which its leader last served a linearizable read for us."""
+        self._redial_at: dict[int, float] = {}
+
+    def disconnect(self) -> None:
+        """Close all connections. Later calls open new ones."""
+        for node in self._nodes.values():
+            node.close()
+        self._nodes, self._replicas, self._settled_terms = {}, {}, {}
+
+    def cluster(self) -> str:
+        """The cluster's id."""
+        self._entry()
+        return self._cluster
+
+    def checkpoint(self) -> Checkpoint:
+        """The current time, and log indexes that include every write acknowledged by then.
+
+        A leader's commit index qualifies if the leader has served a linearizable read in its term and was not deposed
+        before that time. A majority that is still in the term proves the latter without waking quiescent shards;
+        otherwise another linearizable read does."""
+        seconds, microseconds = map(int, self._entry()("TIME"))
+        time_ms = seconds * 1000 + microseconds // 1000 - 1  # the current millisecond is not over
+        deadline, has_read = time.monotonic() + REPLY_SECONDS, False
+        while True:
+            own = _view(self._entry())
+            if leaderless := [shard for shard, state in own.items() if not state["leader-id"]]:
+                raise NoLeaderError(leaderless[0], self._readable_indexes(own))
+            terms = {shard: state["term"] for shard, state in own.items()}
+            if terms == self._settled_terms and (indexes := self._commit_indexes(own, has_read=has_read)):
+                return Checkpoint(time_ms, indexes)
+            if has_read:
+                if time.monotonic() > deadline:
+                    raise _unavailable("the leaders of some shards are changing or unreachable")
+                time.sleep(POLL_SECONDS)
+            self._entry()("DBSIZE")  # reads every shard
+            self._settled_terms, has_read = terms, True
+
+    def _readable_indexes(self, own: View) -> dict[int, int]:
+        """The commit indexes of the shards that the entry node holds or that have a leader."""
+        return {
+            shard: (state if state["applied-index"] is not None else _view(self._replica(shard))[shard])["commit-index"]
+            for shard, state in own.items()
+            if state["applied-index"] is not None or state["leader-id"]
+        }
+
+    def _commit_indexes(self, own: View, *, has_read: bool) -> dict[int, int] | None:
+        """Each shard's commit index; None if one cannot be confirmed."""
+        for leader in {state["leader-id"] for state in own.values()} - self._nodes.keys():
+            if time.monotonic() >= self._redial_at.get(leader, 0):
+                try:
+                    self._node([leader])
+                except UserError:
+                    self._redial_at[leader] = time.monotonic() + REDIAL_SECONDS
+        views = {number: own if node is self._entry() else _view(node) for number, node in self._nodes.items()}
+        if any(view.keys() != own.keys() for view in views.values()):  # a split that not all nodes know of
+            return None
+        indexes = {}
+        for shard, state in own.items():
+            agreeing = {number for number, view in views.items() if view[shard]["term"] == state["term"]}
+            voters = set(state["replicas"]) - set(state.get("learners", ()))
+            if not has_read and 2 * len(agreeing & voters) <= len(voters):
+                return None
+            if state["leader-id"] in agreeing:
+                indexes[shard] = views[state["leader-id"]][shard]["commit-index"]
+            elif not has_read:
+                return None
+            elif state["applied-index"] is not None and not self._reads_stale():
+                indexes[shard] = state["commit-index"]  # the read waited for the leader's read index
+            else:
+                self._redial_at.clear()
+                return None
+        return indexes
+
+    def _reads_stale(self) -> bool:
+        return b"stale" in self._entry()("CONFIG", "GET", "read-consistency")
+
+    def config(self) -> bytes:
+        """The encoded `ConfigLog`."""
+        found = list[Entry]()
+        while True:
+            conf, entries, commit = self._entry()("REDRAFT", "ENTRIES", "0", str(len(found) + 1))
+            found += _entries.decode(entries)
+            if len(found) >= commit:
+                return msgspec.msgpack.encode(ConfigLog(msgspec.msgpack.decode(conf, type=ConfState), found))
+
+    def read(self, shard: int, after: Position) -> list[Entry]:
+        """About a megabyte of the committed entries after a position. Raises GapError."""
+        words = ("REDRAFT", "ENTRIES", str(shard), str(after.index + 1))
+        with self._lock:
+            node = self._replica(shard)
+            try:
+                try:
+                    _, entries, _, *before = node(*words, "BEFORE")
+                except RefusedError as error:
+                    if "wrong number of arguments" not in str(error):
+                        raise
+                    _, entries, _, *before = node(*words)  # an older version
+            except RefusedError as error:
+                if "GONE" in str(error):
+                    raise CompactedError(shard) from error
+                raise
+        if after.conflicts_with(Position(*before[:2])):
+            raise DivergedError(shard)
+        return _entries.decode(entries)
+
+    def position(self, shard: int, index: int) -> Position:
+        """The position of a committed entry, as far as the log still has it."""
+        self.wait_for(shard, index)
+        with suppress(CompactedError):
+            for entry in self.read(shard, Position(index - 1))[:1] if index else ():
+                return Position.of(entry)
+        return Position(index)
+
+    def wait_for(self, shard: int, index: int) -> None:
+        """Wait until the replica that we read has applied an entry."""
+        deadline = time.monotonic() + CATCH_UP_SECONDS
+        while True:
+            with self._lock:
+                node = self._replica(shard)
+                applied = _view(node).get(shard, {}).get("applied-index")
+            if applied is None:
+                raise _unavailable(f"{node.address} has no replica of shard {shard} now")
+            if applied >= index:
+                return
+            if time.monotonic() > deadline:
+                raise _unavailable(f"{node.address} has not caught up with shard {shard}")
+            time.sleep(POLL_SECONDS)
+
+    def require(self, shard: int, position: Position, indexes: dict[int, int]) -> None:
+        """Raise DivergedError if a shard has lost an entry that was read before the checkpoint with `indexes`. Only a
+        restart loses entries, so one check per connection is enough."""
+        is_shorter = indexes.get(shard, -1) < position.index
+        if is_shorter or position.conflicts_with(self.position(shard, position.index)):
+            raise DivergedError(shard)
+
+    @contextmanager
+    def image(self, shard: int, index: int) -> Iterator[tuple[ShardCopy, Callable[[File], Iterator[bytes]]]]:
+        """A copy of a shard's image that includes the entry `index`, and a function that reads its files."""
+        self.wait_for(shard, index)
+        with self._reach(self._replica(shard).address) as node:  # the node keeps the copy until this closes
+            node.wait(COPY_SECONDS)
+            index, term, time_ms, listed, slots = node("REDRAFT", "IMAGE", str(shard))
+            files = [File(name.decode(), size, crc) for name, size, crc in listed]
+            owned, crc = tuple((first, last) for first, last in slots), self.position(shard, index).crc
+            yield ShardCopy(shard, index, term, time_ms, files, owned, crc=crc), partial(_pieces, node)
+
+    def _entry(self) -> NodeClient:
+        return next(iter(self._nodes.values()), None) or self._connect("")
+
+    def _connect(self, addresses: str) -> NodeClient:
+        node = self._reach(addresses)
+        try:
+            node.wait(REPLY_SECONDS)
+            status = pairs(node("REDRAFT", "STATUS"))
+            if not status["cluster-id"] or self._cluster not in ("", status["cluster-id"]):
+                raise _unavailable(f"{node.address} is not a member of the cluster {self._cluster or 'yet'}")
+        except UserError:
+            node.close()
+            raise
+        self._cluster = status["cluster-id"]
+        if self._nodes.setdefault(status["node-id"], node) is not node:
+            node.close()
+        return self._nodes[status["node-id"]]
+
+    def _node(self, candidates: list[int]) -> NodeClient:
+        """A connection to any of some nodes, preferring the entry node."""
+        for number, node in self._nodes.items():
+            if number in candidates:
+                return node
+        nodes = maps(pairs(self._entry()("REDRAFT", "TABLE"))["nodes"])
+        return self._connect(",".join(each["address"] for each in nodes if each["id"] in candidates))
+
+    def _replica(self, shard: int) -> NodeClient:
+        if shard not in self._replicas:
+            view = _view(self._entry())
+            if shard not in view:
+                raise _unavailable(f"{self._entry().address} does not know shard {shard}")
+            held = {number: self._entry() for number, state in view.items() if state["applied-index"] is not None}
+            self._replicas = held | self._replicas
+            if shard not in held:
+                leader = view[shard]["leader-id"]
+                self._replicas[shard] = self._node([leader] if leader else view[shard]["replicas"])
+        return self._replicas[shard]
+
+
+def _view(node: NodeClient) -> View:
+    return {each["id"]: each for each in maps(node("REDRAFT", "SHARDS"))}
+
+
+def _unavailable(reason: str) -> UserError:
+    return UserError(f"redraft: {reason}", exit_code=NO_ANSWER)
+
+
+def _pieces(node: NodeClient, file: File) -> Iterator[bytes]:
+    offset = 0
+    while offset < file.size:
+        piece: bytes = node("REDRAFT", "IMAGE-READ", file.name, str(offset), str(PIECE_BYTES))
+        if not piece:
+            raise UserError(f"redraft: the file {file.name} at {node.address} is truncated")
+        offset += len(piece)
+        yield piece
