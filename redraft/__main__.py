@@ -11,6 +11,9 @@ import sys
 
 def main() -> int:
     """Run the command line; its exit status."""
+    if not sys.platform.startswith("linux"):  # Before the imports that would fail with a traceback.
+        print("redraft: Linux is required; on other systems use a Linux container or virtual machine", file=sys.stderr)
+        return 1
     heeds_interrupts = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if heeds_interrupts:  # A shell without job control has what it runs with `&` ignore them.
         signal.signal(signal.SIGINT, signal.SIG_DFL)

@@ -5,6 +5,7 @@ or in single ones; a closing quote ends its word. Lines that begin with `#` are 
 file at its place (the path may have `*`, as in Redis); later lines win.
 
 Files are text in UTF-8; bytes that are not are kept as they are (surrogateescape): a password or a path may hold any.
+A byte order mark is skipped, and may select UTF-16 or UTF-32. Lines end in LF, CRLF or CR.
 
 Invariants: `split_line(" ".join(map(quote, words))) == words`; `write_atomically` leaves either the old file or the new
 one, whatever happens in between.
@@ -14,6 +15,7 @@ Left out: what the options mean (settings.py).
 
 from __future__ import annotations
 
+import codecs
 import contextlib
 import glob
 import os
@@ -23,11 +25,19 @@ import tempfile
 from collections.abc import Iterator
 from typing import NamedTuple
 
+from redraft.config_redaction import redact_line
 from redraft.errors import UserError
 
 ENCODING = "utf-8"
 MAX_INCLUDES_DEEP = 16
 """A file that includes itself is found out at this depth."""
+_BOM = "\ufeff"
+_WIDE_ENCODINGS = {
+    (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE): "utf-32",
+    (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE): "utf-16",
+}
+_LINE_END = re.compile(r"\r\n|\r|\n")
+_UNQUOTED_WORD = re.compile(r"[^ \t]+")
 _SPACES = " \t\r\n\v\f\0"
 _ESCAPES = {"n": "\n", "r": "\r", "t": "\t", "b": "\b", "a": "\a"}
 _BACK = {"\\": "\\\\", '"': '\\"', **{letter: f"\\{name}" for name, letter in _ESCAPES.items()}}
@@ -36,13 +46,17 @@ _PLAIN = re.compile(r"[^\s\"'\\#\x00-\x1f\x7f\udc80-\udcff][^\s\"'\\\x00-\x1f\x7
 
 
 class Line(NamedTuple):
-    """One line that sets an option. `place` names it for a person."""
+    """One line that sets an option. `place` names it in messages, without passwords."""
 
     name: str
     words: tuple[str, ...]
     place: str
     exit_code: int = 1
     """The status of a process that ends because of it."""
+
+    def error(self, reason: object) -> UserError:
+        """The error that refuses this line."""
+        return UserError(f"redraft: {self.place}: {reason}", self.exit_code)
 
 
 def split_line(text: str) -> list[str] | None:
@@ -105,25 +119,43 @@ def quote(word: str) -> str:
     return '"' + "".join(letters) + '"'
 
 
-def read_text(path: str) -> str:
+def read_text(path: str, kind: str = "config file") -> str:
     """The text of a file, `-` being standard input. Raises UserError."""
     try:
         if path == "-":
-            return sys.stdin.buffer.read().decode(ENCODING, "surrogateescape")
-        with open(path, encoding=ENCODING, errors="surrogateescape", newline="") as file:
-            return file.read()
+            data = sys.stdin.buffer.read()
+        else:
+            with open(path, "rb") as file:
+                data = file.read()
     except OSError as error:
-        raise UserError(f"redraft: can't open config file '{path}': {error.strerror}") from None
+        raise UserError(f"redraft: can't open {kind} '{path}': {error.strerror}") from None
+    encoding = next((name for marks, name in _WIDE_ENCODINGS.items() if data.startswith(marks)), ENCODING)
+    with contextlib.suppress(UnicodeDecodeError):
+        text = data.decode(encoding, "surrogateescape" if encoding == ENCODING else "strict")
+        if "\0" not in text:  # A file that a crash left full of zeros must not pass for an empty configuration.
+            return text
+    raise UserError(f"redraft: {kind} '{path}' is not a text file; check the path, or save it as UTF-8")
 
 
-def parse_text(text: str, name: str, deep: int = 0) -> Iterator[Line]:
+def split_lines(text: str) -> list[str]:
+    """Lines without their ends and byte order marks, which concatenated files also have in the middle."""
+    return [line.lstrip(_BOM) for line in _LINE_END.split(text)]
+
+
+def line_end(text: str) -> str:
+    """The line end that a text uses."""
+    return match[0] if (match := _LINE_END.search(text)) else "\n"
+
+
+def parse_text(text: str, name: str, deep: int = 0, *, quoting: bool = True) -> Iterator[Line]:
     """The lines of a file's text that set options, those of included files at their place. Raises UserError."""
-    for number, raw in enumerate(text.split("\n"), 1):
+    for number, raw in enumerate(split_lines(text), 1):
         stripped = raw.strip(_SPACES)
         if not stripped or stripped.startswith("#"):
             continue
-        place = f"{name}, line {number}: '{stripped}'"
-        words = split_line(stripped)
+        typed = _UNQUOTED_WORD.findall(stripped)
+        place = f"{name}, line {number}: '{redact_line(typed[0], typed[1:])}'"
+        words = split_line(stripped) if quoting else typed
         if words is None:
             raise UserError(f"redraft: {place}: Unbalanced quotes in configuration line")
         if words[0].lower() != "include":

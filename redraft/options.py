@@ -6,8 +6,7 @@ says why not. An option that Redis has and that means nothing here stands in ine
 
 Invariants (checked when the table is built): names and aliases are unique; each default fits its kind.
 
-Left out on purpose, so that a configuration which relies on them is refused, not quietly weakened: `tls-replication`,
-whose place `tls-cluster` takes; and `tls-ciphersuites`, since Python's ssl cannot choose among those of TLS 1.3.
+Security settings that are refused are in `inert_options.UNENFORCEABLE`; `user` lines are read by access_rules.py.
 
 The file is long because it is one table, with a row for each option.
 """
@@ -73,6 +72,8 @@ class Option:
         return self.kind.parse(self.default)
 
 
+MAX_PROCESSES = 64
+
 NETWORK = "Network"
 CLIENTS = "Clients and security"
 TLS = "TLS"
@@ -134,6 +135,8 @@ _LIVE = (
          "Connections the system may hold that have not been accepted yet (bounded by net.core.somaxconn).",
          mutable=False),
     _row(NETWORK, "unixsocket", _TEXT, "", "Path of a Unix socket to listen on too; none when empty.", mutable=False),
+    _row(NETWORK, "unixsocketgroup", _TEXT, "",
+         "Group that owns that socket; the process's group when empty.", settled=True),
     _row(NETWORK, "unixsocketperm", Octal(), "0",
          "File mode of that socket, in octal; 0 leaves it to the umask.", mutable=False),
     _row(NETWORK, "protected-mode", _YES_NO, "yes",
@@ -146,6 +149,12 @@ _LIVE = (
          "Password of the default user; no AUTH is needed when empty. Without a cluster-secret it is the secret of the "
          "nodes' links too: it must be the same on all, and after CONFIG SET on one of them a link that breaks is made "
          "again only when the other has it too."),
+    _row(CLIENTS, "aclfile", _TEXT, "",
+         "File of Redis ACL rules, read at startup. There, and in user lines of the configuration, \"user default on "
+         ">PASSWORD ~* &* +@all\" sets requirepass; a node refuses to start with rules that it cannot enforce.",
+         mutable=False),
+    _row(CLIENTS, "acl-pubsub-default", Enum(("allchannels", "resetchannels")), "resetchannels",
+         "Whether ACL rules grant all channels without &* (allchannels) or none (resetchannels)."),
     _row(CLIENTS, "maxclients", Int(1, UINT_MAX), "10000",
          "Connections at a time; a client over the limit is told so and closed. Other nodes do not count. A start "
          "lowers it to what the limit of file descriptors (ulimit -n) leaves room for."),
@@ -215,6 +224,8 @@ _LIVE = (
     _row(LOG, "logfile", _TEXT, "", "File for the log; standard output when empty.", mutable=False),
     _row(LOG, "log-format", Enum(("human", "json")), "human",
          "human: lines as Redis writes them. json: one object a line.", settled=True),
+    _row(LOG, "hide-user-data-from-log", _YES_NO, "no",
+         "Log unexpected exceptions without their messages, which may quote a key or value."),
     _row(LOG, "log-rotate-size", _SIZE, "0",
          "Begin a new log file when this one reaches the size; 0 never does.", settled=True),
     _row(LOG, "log-rotate-interval", Int(), "0",
@@ -290,8 +301,9 @@ _LIVE = (
          "With a cluster-secret, refuse to start on an empty directory without bootstrap, initial-cluster, "
          "await-cluster or join, so that a member that lost its data cannot start a second cluster. Recommended.",
          settled=True),
-    _row(RAFT, "processes", IntOrAuto(1, 64), "1",
-         "Run so many nodes on this machine, of one cluster, since each uses one core; auto: one for each core. "
+    _row(RAFT, "processes", IntOrAuto(1, MAX_PROCESSES), "1",
+         "Run so many nodes on this machine, of one cluster, since each uses one core; auto: one for each core that "
+         "CPU affinity and cgroup quotas allow. "
          "Each has a directory below dir, and a port of its own behind that of all, from port + 1 on.",
          settled=True),
     _row(RAFT, "shared-port", Int(0, 65535), "0",
@@ -383,8 +395,10 @@ _LIVE = (
          "How often a second background work looks whether there is something to do."),
 
     _row(WATCHING, "slowlog-log-slower-than", Int(-1, LONG_MAX), "10000",
-         "Microseconds of execution from which a command enters the slow log; 0 is every command, -1 none."),
-    _row(WATCHING, "slowlog-max-len", _COUNT, "128", "Entries that the slow log keeps."),
+         "Microseconds of execution from which a command enters the slow log; 0 is every command, -1 none.",
+         alias="commandlog-execution-slower-than"),
+    _row(WATCHING, "slowlog-max-len", _COUNT, "128",
+         "Entries that the slow log keeps.", alias="commandlog-slow-execution-max-len"),
     _row(WATCHING, "latency-monitor-threshold", _COUNT, "0",
          "Milliseconds from which LATENCY remembers an event; 0 remembers none."),
     _row(WATCHING, "latency-tracking", _YES_NO, "yes",
@@ -436,5 +450,5 @@ BY_NAME: dict[str, Option] = _build()
 """Each option under its name, and under its alias."""
 OPTIONS: tuple[Option, ...] = tuple(dict.fromkeys(BY_NAME.values()))
 """Each option once, in the order of their declaration."""
-FOR_CONFIG = {name: each for name, each in BY_NAME.items() if name not in ("loadmodule", "rename-command", "user")}
+FOR_CONFIG = {name: each for name, each in BY_NAME.items() if name not in ("loadmodule", "rename-command")}
 """The options that CONFIG knows, by name and alias. Files and the command line have more, as in Redis."""

@@ -23,13 +23,26 @@ from __future__ import annotations
 
 import difflib
 import os
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
-from redraft.config_file import Line, option_of, parse_text, quote, read_text, write_atomically
+from redraft.access_rules import DEFAULT_USER, USER, read_acl_file, required_password
+from redraft.config_file import (
+    Line,
+    line_end,
+    option_of,
+    parse_text,
+    quote,
+    read_text,
+    split_line,
+    split_lines,
+    write_atomically,
+)
+from redraft.config_redaction import redact_line
 from redraft.errors import CommandError, UserError
 from redraft.glob import matcher
+from redraft.inert_options import RESPELLED, UNENFORCEABLE
 from redraft.option_kinds import OptionError, words_of
 from redraft.option_lists import OutputLimit, OutputLimits
 from redraft.options import BY_NAME, FOR_CONFIG, OPTIONS, SECTIONS, Option
@@ -42,6 +55,7 @@ _IMMUTABLE = "can't set immutable config"
 _NO_FILE = "ERR The server is running without a config file"
 _NOT_WRITTEN = "ERR Rewriting config file: %s"
 _BAD_LINE = "Bad directive or wrong number of arguments"
+_POWER_LOSS = {"everysec": "the last second of acknowledged writes", "no": "any number of acknowledged writes"}
 
 
 class Settings:
@@ -50,6 +64,8 @@ class Settings:
     Those that other code reads are annotated here for the type checker; a test compares the list with the declarations.
     """
 
+    acl_pubsub_default: str
+    aclfile: str
     active_expire: bool
     announce_address: str
     appendfsync: str
@@ -71,6 +87,7 @@ class Settings:
     hash_max_listpack_entries: int
     hash_max_listpack_value: int
     heartbeat_interval: int
+    hide_user_data_from_log: bool
     http_port: int
     http_tls: bool
     hz: int
@@ -154,6 +171,7 @@ class Settings:
     tls_prefer_server_ciphers: bool
     tls_protocols: str
     unixsocket: str
+    unixsocketgroup: str
     unixsocketperm: int
     zset_max_listpack_entries: int
     zset_max_listpack_value: int
@@ -196,6 +214,28 @@ class Settings:
         """Options that have no effect and are not at their default, each with the reason; to be told when starting."""
         return [(o.name, o.inert) for o in OPTIONS if o.inert and self.value(o) != o.default_value]
 
+    def durability_warnings(self) -> list[str]:
+        """Settings under which acknowledged writes are less durable than by default."""
+        if self.appendfsync not in _POWER_LOSS:
+            return []
+        return [
+            f"appendfsync {self.appendfsync} lowers durability: a power failure can lose"
+            f" {_POWER_LOSS[self.appendfsync]}; the default is appendfsync always"
+        ]
+
+    def overrides(self, options: Iterable[Option]) -> str:
+        """Lines that give options their present values when appended to any configuration."""
+        lines = []
+        for option in options:
+            if option.name == "save" and self.value(option):
+                lines.append('save ""')  # Lines of `save` add up.
+            lines += self._lines(option)
+        return "".join(f"{line}\n" for line in lines)
+
+    def pairs(self, options: Iterable[Option]) -> list[tuple[bytes, bytes]]:
+        """The arguments of a CONFIG SET that gives options their present values."""
+        return [(option.name.encode(), os.fsencode(option.kind.show(self.value(option)))) for option in options]
+
     def text(self) -> str:
         """Every option that has an effect, as a configuration file says it."""
         shown = [option for option in OPTIONS if not option.inert and not option.hidden]
@@ -229,8 +269,8 @@ class Settings:
         """
         self._on_change.setdefault(BY_NAME[name].name, []).append(callback)
 
-    def set_many(self, pairs: Sequence[tuple[bytes, bytes]]) -> None:
-        """CONFIG SET: change all or none. Raises CommandError with Redis's text."""
+    def parse_changes(self, pairs: Sequence[tuple[bytes, bytes]], fixed: Collection[str] = ()) -> dict[Option, Any]:
+        """The values that a CONFIG SET asks for. Options named in `fixed` must keep theirs. Raises CommandError."""
         new: dict[Option, Any] = {}
         chosen: list[tuple[str, Option, str]] = []
         for raw_name, raw_value in pairs:
@@ -249,8 +289,13 @@ class Settings:
                 new[option] = option.kind.parse(words_of(option.kind, argument), self.value(option))
             except OptionError as error:
                 raise CommandError(_FAILED % (name, error)) from None
-            if option.settled and new[option] != self.value(option):
+            if (option.settled or option.name in fixed) and new[option] != self.value(option):
                 raise CommandError(_FAILED % (name, _IMMUTABLE))
+        return new
+
+    def set_many(self, pairs: Sequence[tuple[bytes, bytes]]) -> None:
+        """CONFIG SET: change all or none. Raises CommandError with Redis's text."""
+        new = self.parse_changes(pairs)
         old = {option: self.value(option) for option in new}
         self._assign(new)
         called: list[Callable[[], None]] = []
@@ -287,8 +332,11 @@ class Settings:
         """The text of a configuration file, changed as little as makes it say the present values. Raises UserError."""
         stale = {option for option in self._differing(old, path) if option.kind.lines(self.value(option))}
         lines: list[str] = []
-        for raw in old.split("\n"):
-            option = BY_NAME.get(option_of(raw))
+        for raw in split_lines(old):
+            name = option_of(raw)
+            if name == USER and (split_line(raw) or [])[1:2] == [DEFAULT_USER]:
+                name = "requirepass"  # The line holds nothing else, and must not keep an old password.
+            option = BY_NAME.get(name)
             if option is None or option not in stale:
                 lines.append(raw)
                 continue
@@ -301,11 +349,10 @@ class Settings:
             text = text.rstrip("\n") + "\n" if text.strip() else ""
             if SIGNATURE not in text.split("\n"):
                 text += f"\n{SIGNATURE}\n" if text else f"{SIGNATURE}\n"
-            for option in missing:
-                # Lines of `save` add up, so what an included file says is cleared first.
-                clear = [f'{option.name} ""'] if option.name == "save" and self.value(option) else []
-                text += "".join(f"{line}\n" for line in [*clear, *self._lines(option)])
-        return text
+            text += self.overrides(missing)
+            if overruled := self._differing(text, path):
+                raise UserError(f"{overruled[0].name} is set by the aclfile or an included file; change it there")
+        return text.replace("\n", line_end(old))
 
     def check(self) -> None:
         """Assert the invariants."""
@@ -319,24 +366,37 @@ class Settings:
         for option, value in values.items():
             setattr(self, option.attribute, value)
 
-    def _apply(self, lines: Iterable[Line]) -> None:
-        """Apply the lines of files and the command line. Raises UserError."""
+    def _apply(self, lines: Iterable[Line], acl_dir: str = "") -> None:
+        """Apply configuration lines; `acl_dir` overrides `dir` for the aclfile. Raises UserError."""
         seen: set[Option] = set()
+        users: list[Line] = []
         for line in lines:
-            option = BY_NAME.get(line.name)
+            if line.name == USER:
+                users.append(line._replace(words=tuple(line.words[0].split())) if len(line.words) == 1 else line)
+                continue
+            if line.name in UNENFORCEABLE:
+                disabled, advice = UNENFORCEABLE[line.name]
+                if [word.lower() for word in line.words] != [disabled]:
+                    raise line.error(f"this setting cannot be enforced; {advice}")
+                continue
+            option = BY_NAME.get(RESPELLED.get(line.name, line.name))
             if option is None:
                 close = difflib.get_close_matches(line.name, BY_NAME, 1)
                 hint = f" (did you mean '{close[0]}'?)" if close else ""
-                raise UserError(f"redraft: {line.place}: {_BAD_LINE}{hint}", line.exit_code)
+                raise line.error(_BAD_LINE + hint)
             words = line.words
             if option.kind.several and len(words) == 1:
                 words = tuple(words_of(option.kind, words[0]))
             try:
                 value = option.kind.parse(words, self.value(option), adding=option in seen)
             except OptionError as error:
-                raise UserError(f"redraft: {line.place}: {error}", line.exit_code) from None
+                raise line.error(error) from None
             seen.add(option)
             setattr(self, option.attribute, value)
+        if self.aclfile:
+            users += read_acl_file(self.aclfile, acl_dir or self.dir)
+        all_channels = self.acl_pubsub_default == "allchannels"
+        self.requirepass = required_password(users, self.requirepass, all_channels=all_channels)
 
     def _lines(self, option: Option) -> list[str]:
         return [" ".join([option.name, *map(quote, words)]) for words in option.kind.lines(self.value(option))]
@@ -344,7 +404,8 @@ class Settings:
     def _differing(self, text: str, path: str) -> list[Option]:
         """The options to which a file of this text would give another value than the present one."""
         there = Settings()
-        there._apply(parse_text(text, path))
+        there._apply(parse_text(text, path), self.dir)
+        there.bootstrap = self.bootstrap  # It is for one start: in the file it would defeat `require-bootstrap`.
         return [option for option in OPTIONS if there.value(option) != self.value(option)]
 
     def _replaced(self, lines: list[str], stale: set[Option]) -> set[Option]:
@@ -360,16 +421,20 @@ def _plain_word(value: object) -> str:
 
 def _command_line(words: Sequence[str]) -> list[Line]:
     """The options of a command line. Raises UserError."""
-    lines: list[Line] = []
+    groups: list[list[str]] = []
     for word in words:
         if word.startswith("--") and len(word) > 2:
-            name, equals, value = word[2:].partition("=")
-            lines.append(Line(name.lower(), (value,) if equals else (), f"'--{name}{equals}{value}'", 2))
-        elif not lines:
-            raise UserError(f"redraft: '{word}': an option was expected, as in --port 6379", exit_code=2)
+            groups.append([word])
+        elif groups:
+            groups[-1].append(word)
         else:
-            last = lines[-1]
-            lines[-1] = Line(last.name, (*last.words, word), f"{last.place[:-1]} {quote(word)}'", 2)
+            raise UserError(f"redraft: '{redact_line(word, ())}': an option was expected, as in --port 6379", 2)
+    lines = []
+    for first, *rest in groups:
+        flag, equals, value = first.partition("=")
+        values = (value, *rest) if equals else tuple(rest)
+        shown = redact_line(flag, [quote(each) for each in values], equals or " ")
+        lines.append(Line(flag[2:].lower(), values, f"'{shown}'", 2))
     return lines
 
 

@@ -16,6 +16,7 @@ FLOORS = {
     0: [
         "archive_location",
         "__init__", "addresses", "errors", "ids", "clock", "settings", "options", "inert_options", "option_kinds",
+        "access_rules", "config_redaction",
         "option_lists", "config_file", "glob", "integers", "levels", "metric", "often",
     ],
     1: ["raft", "values", "rdb", "resp", "slots"],

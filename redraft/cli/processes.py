@@ -1,7 +1,8 @@
 """`redraft server --processes N`: a node for each core of a machine, all of one cluster.
 
 Each has a directory below `dir`, a port of its own, and with the others the port that clients are told. What this
-process itself does is to start them, also again, to stop them in order, and to print what they print.
+process itself does is to start them, also again, to stop them in order, to print what they print, and to keep
+their configuration the same (`server.control_server`).
 
 Several machines are one cluster as several nodes are: `initial-cluster` names the machines, each with the port of all
 its processes, and `join` any node. Ids go round the machines, so that the first replicas of a shard are on different
@@ -11,18 +12,20 @@ take their ids from their directories.
 
 from __future__ import annotations
 
-import os
 import socket
 from collections.abc import Collection
 from pathlib import Path
 
-from redraft.addresses import split_address
+from redraft.addresses import LAST_PORT, split_address
 from redraft.cli.local import PROCESSES_FILE, Plan, check_whose, make_plan
 from redraft.config_file import quote
 from redraft.errors import StorageError, UserError
 from redraft.ids import NodeId
+from redraft.options import MAX_PROCESSES, OPTIONS
 from redraft.server.callers import listen_for_members
 from redraft.server.certificates import Certificates
+from redraft.server.cgroups import usable_cpus
+from redraft.server.control_server import ControlServer
 from redraft.server.first_start import are_on_one_host, check_may_bootstrap, founder, members_to_found
 from redraft.server.listeners import borrowed_ports, check_ports
 from redraft.server.local import Child, LocalCluster
@@ -33,35 +36,44 @@ ANY_HOST = {"*": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::*": "::1", "::": "::1"}
 """How `bind` names every address, and the one among these by which this machine reaches itself."""
 
 
-def run(settings: Settings) -> int:
-    """Run the nodes until told to stop; the exit status. Raises UserError, StorageError."""
+def check(settings: Settings) -> None:
+    """Refuse options that do not work with several processes. Raises UserError, StorageError."""
     port = _port(settings)
     machines = members_to_found(settings)
     if machines and not settings.processes:
         raise UserError(
             "redraft: with initial-cluster all machines have as many processes: say how many, and not auto", exit_code=2
         )
+    if max(port + 1, settings.http_port) + settings.processes - 1 > LAST_PORT:
+        raise UserError(f"redraft: the ports of {settings.processes} processes would exceed {LAST_PORT}", exit_code=2)
+    check_whose(Path(settings.dir), PROCESSES_FILE)
+    _machine(settings, port, machines)
+
+
+def run(settings: Settings) -> int:
+    """Run the nodes of a configuration that passed `check`; return the exit status. Raises UserError, StorageError."""
+    port = _port(settings)
+    machines = members_to_found(settings)
     context = Certificates(settings).peer
     path = Path(settings.dir)
     file = path / PROCESSES_FILE
-    check_whose(path, PROCESSES_FILE)
 
-    def check(ports: list[int]) -> None:
+    def probe(ports: list[int]) -> None:
         check_ports(settings, [port, *ports])
         if not _asks(settings) and are_on_one_host(machines):
             _check_nobody_is_missed(settings, ports, _members(machines, len(ports)))
 
     try:
         make_directory(path)
-        cores = len(os.sched_getaffinity(0))
+        cores = min(usable_cpus(), MAX_PROCESSES)
         count = settings.processes or (None if file.exists() else cores)
-        plan = make_plan(file, count, port + 1, check, has_secret=not _asks(settings))
+        plan = make_plan(file, count, port + 1, probe, has_secret=not _asks(settings))
     except OSError as error:
         raise StorageError(f"the directory {path} cannot be used: {error.strerror or error}") from error
     host = _bound_host(settings)
     near = ANY_HOST.get(host, host)
     children = _children(settings, plan, port, near, machines)
-    return LocalCluster(children, settings.requirepass, _address(near, port), context).run()
+    return LocalCluster(children, settings.requirepass, _address(near, port), context, ControlServer(settings)).run()
 
 
 def _check_nobody_is_missed(settings: Settings, ports: list[int], founders: Collection[int]) -> None:
@@ -90,19 +102,26 @@ def _port(settings: Settings) -> int:
     return settings.port or settings.tls_port
 
 
-def _children(settings: Settings, plan: Plan, port: int, near: str, machines: dict[NodeId, str]) -> list[Child]:
-    """The nodes of this machine. Raises UserError."""
-    count, host = len(plan.ports), _bound_host(settings)
-    here = settings.announce_address or _address(host, port)
+def _machine(settings: Settings, port: int, machines: dict[NodeId, str]) -> tuple[NodeId, str]:
+    """This machine's number and the announced address of its shared port. Raises UserError."""
+    here = settings.announce_address or _address(_bound_host(settings), port)
     machine = founder(settings, machines, here) if machines else NodeId(1)
     here = machines.get(machine, here)
     if split_address(here)[0] in ANY_HOST:
         raise UserError("redraft: other nodes need an address to reach these at: say it with --announce-address")
+    return machine, here
+
+
+def _children(settings: Settings, plan: Plan, port: int, near: str, machines: dict[NodeId, str]) -> list[Child]:
+    """The nodes of this machine. Raises UserError."""
+    count = len(plan.ports)
+    machine, here = _machine(settings, port, machines)
+    common = settings.text() + settings.overrides(each for each in OPTIONS if each.inert or each.hidden)
     most = max(machines, default=machine)
     members = _members(machines or {machine: here}, count)
     shared: dict[str, object] = {
         "shared-port": port, "processes": 1, "zone": settings.zone or socket.gethostname(), "bootstrap": "no",
-        "node-id": 0,
+        "node-id": 0, "aclfile": "",  # Its rules are already in requirepass, which may change before a restart.
     }  # fmt: skip
     if not _asks(settings):
         if joined := _joined(Path(settings.dir), [(number - 1) * most + machine for number in range(1, count + 1)]):
@@ -122,7 +141,7 @@ def _children(settings: Settings, plan: Plan, port: int, near: str, machines: di
             "http-port": settings.http_port + (number - 1 if settings.http_port > 0 else 0),
         }  # fmt: skip
         lines = "".join(f"{name} {quote(str(value))}\n" for name, value in own.items())
-        children.append(Child(f"p{number}", _address(near, own_port), (), settings.text() + lines))
+        children.append(Child(f"p{number}", _address(near, own_port), (), common + lines))
     return children
 
 

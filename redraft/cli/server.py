@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
-from redraft.cli.local import check_whose
+from redraft.cli import check_config
 from redraft.cli.processes import run as run_processes
+from redraft.option_kinds import Secret
+from redraft.options import BY_NAME
 from redraft.server.app import App
-from redraft.server.certificates import Certificates
-from redraft.server.first_start import members_to_found
 from redraft.server.logs import start_logging
 from redraft.settings import Settings, help_text
 
@@ -31,27 +29,27 @@ CHECK, PRINT = "--check-config", "--print-config"
 
 def run(words: list[str]) -> int:
     """Run a node until it is told to stop; the exit status."""
-    if "-h" in words or "--help" in words:
+    if _wants_help(words):
         print(_HEAD + help_text() + _EXAMPLES, end="")
         return 0
     settings = Settings.from_command_line([word for word in words if word not in (CHECK, PRINT)])
     if PRINT in words:
         print(settings.text(), end="")
     if CHECK in words:
-        _check(settings)
+        check_config.report(settings)
     if PRINT in words or CHECK in words:
         return 0
+    check_config.validate(settings)
     if settings.processes != 1:
         return run_processes(settings)
-    check_whose(Path(settings.dir))
     with start_logging(settings):
         return App(settings).run()
 
 
-def _check(settings: Settings) -> None:
-    """Say what a start would say of the options before it touches anything. Raises UserError."""
-    members_to_found(settings)
-    Certificates(settings)
-    for name, reason in settings.ignored():
-        print(f"{name} has no effect: {reason}")
-    print("a node can start with this configuration")
+def _wants_help(words: list[str]) -> bool:
+    """Whether there is a help flag that is not the value of a password option."""
+    secrets = {f"--{name}" for name, option in BY_NAME.items() if isinstance(option.kind, Secret)}
+    return any(
+        word == "--help" or (word == "-h" and previous not in secrets)
+        for previous, word in zip(["", *words], words, strict=False)
+    )

@@ -73,6 +73,7 @@ from redraft.node.scripts import Scripts
 from redraft.node.seen_scripts import SeenScripts
 from redraft.node.session import Session
 from redraft.node.settling import Settling
+from redraft.node.shared_config import SharedConfig
 from redraft.node.sieve import Sieve
 from redraft.node.slices import Slices
 from redraft.node.slot_map import SlotMap
@@ -212,6 +213,7 @@ class Parts:
         self.process: ProcessFacts = NoProcess()
         """What the server knows about the process."""
         self.carrier: Carrier = NoCarrier()
+        self.shared_config: SharedConfig | None = None
         """Takes keys to other servers (MIGRATE)."""
         self.copier: Copier = NoCopier()
         """Sends copies in Redis's form (SYNC)."""

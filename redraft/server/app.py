@@ -51,11 +51,12 @@ from redraft.server import capacity, garbage, supervisor
 from redraft.server.archive import Archive
 from redraft.server.callers import listen_for_members
 from redraft.server.certificates import Certificates
+from redraft.server.control_client import ControlClient
 from redraft.server.copies import Copies
 from redraft.server.descriptors import make_room
 from redraft.server.dialing import keep_links
 from redraft.server.first_start import may_found_again, members_to_found, open_directory
-from redraft.server.listeners import announce, bind_listeners, own_address
+from redraft.server.listeners import announce, bind_listeners, guard_bind, own_address
 from redraft.server.migrations import Migrations
 from redraft.server.persistence import Persistence
 from redraft.server.process import SystemProcess, resident_bytes
@@ -103,6 +104,7 @@ class App:
         self._random = random.Random(os.urandom(16))
         self._failure: RedraftError | None = None
         self._process: SystemProcess
+        self._control: ControlClient | None = None
         self._migrations: Migrations
         self._promises: PromisesFile
         self._scrubber: Scrubber
@@ -127,6 +129,7 @@ class App:
         make_room(settings, opened)
         certificates = Certificates(settings)
         listeners = bind_listeners(settings)
+        guard_bind(settings)
         if may_found_again(settings, members):
             listeners = listen_for_members(listeners, settings.maxclients, members, certificates)
         http = _open_http(settings, certificates)
@@ -145,6 +148,8 @@ class App:
                 node = self._open_node(directory, members, address, store, storages, opened, persistence)
                 self._maybe_raise_format = partial(maybe_raise_format, node, directory, store)
                 self._maybe_tidy_log = store.maybe_tidy
+                # Before the reactor opens a session, since the password may have changed while the data was loading.
+                node.shared_config = self._control = ControlClient.register(settings)
                 reactor = Reactor(node, persistence, listeners, certificates)
                 self._scrubber = Scrubber(node, store, storages, reactor.wake)
                 garbage.take_over()
@@ -282,6 +287,8 @@ class App:
             node.copier = Copies(node, reactor, self._storages, start_work)
             for option, refusal in LISTENING.items():
                 self._settings.on_change(option, partial(self._listen_again, node, reactor, refusal))
+            if self._control is not None:
+                start(partial(self._control.run, reactor.wake), ends_all=False)
             start(partial(keep_links, node, reactor))
             start(partial(keep_pulse, node, reactor))
             self._process.archive = Archive(node, reactor)

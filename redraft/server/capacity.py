@@ -5,9 +5,10 @@ from __future__ import annotations
 import os
 import resource
 from contextlib import suppress
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 
 from redraft.resp.budget import UNLIMITED
+from redraft.server import cgroups
 
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 RUNTIME_BYTES = 64 << 20
@@ -17,16 +18,10 @@ RUNTIME_BYTES = 64 << 20
 def machine_bytes(root: Path = Path("/")) -> int:
     """Physical memory, or the lowest limit of the process's cgroup (v1 or v2) and its ancestors, less the runtime."""
     limits = [os.sysconf("SC_PHYS_PAGES") * PAGE_BYTES]
-    with suppress(OSError):
-        for line in (root / "proc/self/cgroup").read_text().splitlines():
-            _, controllers, name = line.split(":", 2)
-            if controllers and "memory" not in controllers.split(","):
-                continue
-            group = PurePosixPath(name.lstrip("/"))
-            file = "memory.limit_in_bytes" if controllers else "memory.max"
-            for each in (group, *group.parents):
-                with suppress(OSError, ValueError):  # not mounted here, or "max"
-                    limits.append(int((root / "sys/fs/cgroup" / controllers / each / file).read_text()))
+    for directory in cgroups.directories("memory", root):
+        for file in ("memory.max", "memory.limit_in_bytes"):
+            with suppress(OSError, ValueError):  # not mounted here, or "max"
+                limits.append(int((directory / file).read_text()))
     return max(RUNTIME_BYTES, min(limits) - RUNTIME_BYTES)
 
 

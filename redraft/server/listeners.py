@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import logging
 import os
+import shutil
 import socket
 import stat
 from collections.abc import Iterator, Sequence
@@ -16,7 +17,9 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from redraft import __version__
+from redraft.addresses import is_loopback
 from redraft.errors import UserError
+from redraft.option_kinds import OptionError
 from redraft.server.connection import Listener
 from redraft.settings import Settings
 
@@ -47,6 +50,22 @@ def bind_listeners(settings: Settings, present: Sequence[Listener] = ()) -> list
                 listener.socket.close()
         raise
     return listeners
+
+
+def guard_bind(settings: Settings) -> None:
+    """Refuse a CONFIG SET of `bind` that the shared port or the HTTP port would not follow: both are bound once, and
+    must not stay open on an address that the operator has removed."""
+    bound = {host for host, _ in _hosts(settings)}
+
+    def check() -> None:
+        wanted = {host for host, _ in _hosts(settings)}
+        if settings.shared_port and wanted != bound:
+            raise OptionError("with processes, changing bind requires a restart")
+        removed = [host for host in bound - wanted if ("::" if ":" in host else "0.0.0.0") not in wanted]
+        if settings.http_port >= 0 and not all(map(is_loopback, removed)):
+            raise OptionError("with http-port, removing an address from bind requires a restart")
+
+    settings.on_change("bind", check)
 
 
 def bind_http(settings: Settings) -> list[Listener]:
@@ -167,11 +186,13 @@ def _bind_unix(settings: Settings) -> socket.socket:
         if path.exists() and stat.S_ISSOCK(path.stat().st_mode):
             path.unlink()
         sock.bind(str(path))
+        if settings.unixsocketgroup:
+            shutil.chown(path, group=settings.unixsocketgroup)
         if settings.unixsocketperm:
             path.chmod(settings.unixsocketperm)
         sock.listen(settings.tcp_backlog)
         sock.setblocking(False)
-    except (OSError, ValueError) as error:
+    except (OSError, ValueError, LookupError) as error:
         sock.close()
         raise UserError(f"redraft: cannot listen on the Unix socket {path}: {error}") from error
     return sock

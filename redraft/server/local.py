@@ -5,15 +5,22 @@ Each line that a node prints is shown behind the node's name. A node that ends b
 trying things out it stays down, so that its loss can be watched; otherwise it is restarted after a growing pause. The
 children have process groups of their own, so that Ctrl-C at a terminal reaches this process only, which stops them one
 after the other. (If this process is killed with SIGKILL, they go on.)
+
+With `processes`, this process alone reports to systemd: ready once every child has loaded its data, alive while every
+child answers.
 """
 
 from __future__ import annotations
 
+import os
 import signal
+import socket
 import ssl
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Sequence
+from contextlib import ExitStack
+from functools import partial
 from typing import NamedTuple
 
 import trio
@@ -21,6 +28,9 @@ import trio
 from redraft.addresses import split_address
 from redraft.levels import NEWEST
 from redraft.node.peer_greeting import GreetingError
+from redraft.server import supervisor
+from redraft.server.control_messages import FD_VARIABLE
+from redraft.server.control_server import ControlServer
 from redraft.server.dialing import ask
 from redraft.server.stream import connect
 
@@ -34,6 +44,7 @@ FIRST_PAUSE_SECONDS, LAST_PAUSE_SECONDS = 0.5, 30.0
 """Before a node is started again."""
 WELL_SECONDS = 60.0
 """A node that has run for so long is started again after the first pause."""
+WATCHDOG_SECONDS = 0.5
 STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
@@ -53,10 +64,15 @@ class LocalCluster:
     """Runs nodes until it is told to stop."""
 
     def __init__(
-        self, children: Sequence[Child], password: bytes, address: str = "", context: ssl.SSLContext | None = None
+        self,
+        children: Sequence[Child],
+        password: bytes,
+        address: str = "",
+        context: ssl.SSLContext | None = None,
+        control: ControlServer | None = None,
     ) -> None:
         """`address` is where all nodes accept clients; if it is given, a node that fails is restarted. `context` is for
-        connecting by TLS."""
+        connecting by TLS. With `control`, the nodes share one configuration."""
         self._children = children
         self._password = password
         self._address = address
@@ -67,23 +83,31 @@ class LocalCluster:
         self._starting = trio.Lock()
         """Held while a node is restarted, so that `_stop` does not miss it."""
         self._ended_well = True
+        self._control = control
+        self._started: set[str] = set()
+        """The children that have registered or exited cleanly at least once."""
+        self._all_started = trio.Event()
+        self._failed: set[str] = set()
+        """The children that have failed and not registered since."""
 
     def run(self) -> int:
         """The exit status: 0 when all nodes have run until they were told to stop, and stopped in order."""
         trio.run(self._run)
-        return 0 if self._ended_well else 1
+        return 0 if self._ended_well and not self._failed else 1
 
     async def _run(self) -> None:
         try:
             with trio.open_signal_receiver(*STOPPING) as signals:
                 async with trio.open_nursery() as nursery:
                     for child in self._children:
-                        self._processes[child.name] = await self._start(child)
+                        self._processes[child.name] = await self._start(child, nursery)
+                    if self._control is not None and supervisor.SOCKET_VARIABLE in os.environ:
+                        nursery.start_soon(self._notify_systemd, self._control)
                     nursery.start_soon(self._watch_signals, signals, nursery)
                     nursery.start_soon(self._announce)
                     async with trio.open_nursery() as running:
                         for child in self._children:
-                            running.start_soon(self._follow, child)
+                            running.start_soon(self._follow, child, nursery)
                     nursery.cancel_scope.cancel()
         finally:
             with trio.CancelScope(shield=True):
@@ -92,32 +116,74 @@ class LocalCluster:
                         process.kill()
                         await process.wait()
 
-    async def _start(self, child: Child) -> trio.Process:
-        process: trio.Process = await trio.lowlevel.open_process(
-            # -P: what lies in the current directory is not imported.
-            [sys.executable, "-P", "-m", "redraft", "server", "-", *child.arguments],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            process_group=0,
-        )
+    async def _start(self, child: Child, nursery: trio.Nursery) -> trio.Process:
+        environment, configuration, inherited = dict(os.environ), child.configuration, []
+        with ExitStack() as stack:
+            if self._control is not None:
+                ours, theirs = socket.socketpair()
+                inherited.append(stack.enter_context(theirs).fileno())
+                environment[FD_VARIABLE] = str(theirs.fileno())
+                environment.pop(supervisor.SOCKET_VARIABLE, None)
+                configuration += self._control.overrides()
+                stream = trio.SocketStream(trio.socket.from_stdlib_socket(ours))
+                nursery.start_soon(self._control.serve, child.name, stream, partial(self._on_started, child))
+            process: trio.Process = await trio.lowlevel.open_process(
+                # -P: what lies in the current directory is not imported.
+                [sys.executable, "-P", "-m", "redraft", "server", "-", *child.arguments],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                process_group=0,
+                env=environment,
+                pass_fds=inherited,
+            )
         assert process.stdin is not None
         try:
             async with process.stdin:
-                await process.stdin.send_all(child.configuration.encode())
+                await process.stdin.send_all(configuration.encode())
         except trio.BrokenResourceError:
             pass  # It has ended; why, is what it prints.
         return process
 
-    async def _follow(self, child: Child) -> None:
+    def _on_started(self, child: Child) -> None:
+        self._failed.discard(child.name)
+        self._started.add(child.name)
+        if len(self._started) == len(self._children):
+            self._all_started.set()
+
+    def _on_failed(self, child: Child, nursery: trio.Nursery) -> None:
+        self._failed.add(child.name)
+        if not self._started and len(self._failed) == len(self._children):
+            self._print("", "no process could start; see the errors above")
+            self._begin_stop(nursery)
+
+    def _begin_stop(self, nursery: trio.Nursery) -> None:
+        self._stopping.set()
+        supervisor.tell("STOPPING=1")
+        nursery.start_soon(self._stop)
+
+    async def _notify_systemd(self, control: ControlServer) -> None:
+        await self._all_started.wait()
+        state = "READY=1"
+        while not self._stopping.is_set():
+            supervisor.tell(state)
+            state = "WATCHDOG=1"
+            await trio.sleep(WATCHDOG_SECONDS)
+            await control.ping()
+
+    async def _follow(self, child: Child, nursery: trio.Nursery) -> None:
         """Show what a node prints, and that it has ended; start it again, if it is to go on. (A node that exits cleanly
         was shut down by a client, or has left the cluster.)"""
         pause = FIRST_PAUSE_SECONDS
         while True:
             began = trio.current_time()
             status = await self._follow_process(child)
-            if not (self._address and status) or self._stopping.is_set():
+            if not self._address or self._stopping.is_set():
                 return
+            if not status:
+                self._on_started(child)  # A node that was removed must not keep the others from being ready.
+                return
+            self._on_failed(child, nursery)
             pause = FIRST_PAUSE_SECONDS if trio.current_time() - began > WELL_SECONDS else pause
             with trio.move_on_after(pause):
                 await self._stopping.wait()
@@ -126,7 +192,7 @@ class LocalCluster:
             async with self._starting:
                 if self._stopping.is_set():
                     return
-                self._processes[child.name] = await self._start(child)
+                self._processes[child.name] = await self._start(child, nursery)
 
     async def _follow_process(self, child: Child) -> int:
         """The exit status."""
@@ -157,9 +223,8 @@ class LocalCluster:
                 for process in self._processes.values():
                     process.kill()
                 continue
-            self._stopping.set()
             self._print("", f"{signal.Signals(number).name} received, stopping all nodes; once more kills them")
-            nursery.start_soon(self._stop)
+            self._begin_stop(nursery)
 
     async def _stop(self) -> None:
         """Stop one node after the other, the last one first."""
@@ -230,11 +295,12 @@ class LocalCluster:
 
     async def _ask(self, address: str, *words: bytes) -> object:
         """What a node answers; None where that is an error, or nothing."""
+        password = self._password if self._control is None else self._control.settings.requirepass
         try:
             with trio.fail_after(1.0):
                 async with await connect(address, self._context) as stream:
-                    if self._password:
-                        await ask(stream, b"AUTH", self._password)
+                    if password:
+                        await ask(stream, b"AUTH", password)
                     return await ask(stream, *words)
         except (OSError, GreetingError, trio.TooSlowError):
             return None

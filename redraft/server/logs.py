@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from redraft.errors import UserError
+from redraft.server.log_privacy import UserDataFilter
 from redraft.settings import Settings
 
 QUEUE_RECORDS = 10_000
@@ -140,6 +141,7 @@ def start_logging(settings: Settings) -> Iterator[None]:
     target.setFormatter(JsonFormatter() if settings.log_format == "json" else HumanFormatter())
     records: queue.Queue[logging.LogRecord] = queue.Queue(QUEUE_RECORDS)
     handler = DroppingQueueHandler(records)
+    handler.addFilter(UserDataFilter(settings))
     listener = logging.handlers.QueueListener(records, target)
     root = logging.getLogger("redraft")
     before = root.propagate, root.level

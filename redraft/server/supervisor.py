@@ -11,10 +11,12 @@ import socket
 
 log = logging.getLogger("redraft.server")
 
+SOCKET_VARIABLE = "NOTIFY_SOCKET"
+
 
 def tell(state: str) -> None:
     """Send systemd a state such as `READY=1`."""
-    path = os.environ.get("NOTIFY_SOCKET", "")
+    path = os.environ.get(SOCKET_VARIABLE, "")
     if not path:
         return
     try:

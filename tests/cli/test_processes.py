@@ -104,7 +104,7 @@ def test_the_port_of_a_new_process_is_listened_at_once_whatever_the_list(
     """Either the supervisor listens for later members, or the process does."""
     passed_over: list[list[int]] = []
 
-    def listen(_: object, maxclients: int, founders: Collection[int] = ()) -> list[Listener]:
+    def listen(_: object, maxclients: int, founders: Collection[int], certificates: object) -> list[Listener]:
         passed_over.append(sorted(founders))
         return []
 

@@ -96,7 +96,7 @@ def test_an_option_without_effect_is_one_line_when_starting(
     start: Callable[..., Server], tmp_path: Path, *, by_file: bool
 ) -> None:
     path = tmp_path / "redraft.conf"
-    path.write_text("io-threads 4\nactivedefrag yes\nreplicaof 127.0.0.1 1\naclfile users.acl\nuser a on\nuser b on\n")
+    path.write_text("io-threads 4\nactivedefrag yes\nreplicaof 127.0.0.1 1\n")
     arguments = [
         "--io-threads",
         "4",
@@ -105,12 +105,9 @@ def test_an_option_without_effect_is_one_line_when_starting(
         "--replicaof",
         "127.0.0.1",
         "1",
-        "--aclfile",
-        "users.acl",
     ]
-    arguments += ["--user", "a", "on"]
     server = start(*arguments) if not by_file else start(config=path)
-    for name in ("io-threads", "activedefrag", "replicaof", "aclfile", "user"):
+    for name in ("io-threads", "activedefrag", "replicaof"):
         assert sum(f"{name} has no effect: " in line for line in server.lines) == 1
     assert Connection(server.port)("CONFIG", "SET", "activedefrag", "yes") == b"OK"
     server.wait_printed("activedefrag has no effect: ")

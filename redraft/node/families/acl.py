@@ -6,10 +6,10 @@ is not offered: there is nothing to change.
 
 from __future__ import annotations
 
-import hashlib
 from functools import partial
 from typing import Any
 
+from redraft.access_rules import password_digest
 from redraft.commands import errors, parse
 from redraft.commands.command import REDIS_CATEGORIES
 from redraft.commands.table import command, container
@@ -35,7 +35,7 @@ container("ACL", -2, group="server", since="6.0.0", summary="Who may do what", h
 def _passwords(context: SessionContext) -> list[bytes]:
     """The default user's passwords, by their SHA-256 as Redis shows them."""
     required = context.node.settings.requirepass
-    return [hashlib.sha256(required).hexdigest().encode()] if required else []
+    return [password_digest(required).encode()] if required else []
 
 
 @_anyone("ACL WHOAMI", 2, summary="Tell the name of the connection's user")

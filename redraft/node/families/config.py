@@ -11,10 +11,13 @@ from typing import Any
 from redraft.commands import errors
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
+from redraft.node.session import NO_REPLY, Blocked
 from redraft.node.session_context import SessionContext
+from redraft.node.shared_config import ConfigRequest, RewriteConfig, SetConfig
 from redraft.option_kinds import Secret
 from redraft.options import BY_NAME
 from redraft.resp.reply import OK, Map
+from redraft.settings import Settings
 
 log = logging.getLogger("redraft.node")
 
@@ -47,13 +50,7 @@ def _passwords(argv: list[bytes]) -> Iterator[int]:
 def set_(context: SessionContext, argv: list[bytes]) -> Any:
     if len(argv) % 2:
         raise CommandError(errors.SYNTAX)
-    settings = context.node.settings
-    settings.set_many(list(zip(argv[2::2], argv[3::2], strict=True)))
-    named = {name.decode("latin-1").lower() for name in argv[2::2]}
-    for name, reason in settings.ignored():
-        if name in named:
-            log.warning("%s has no effect: %s", name, reason)
-    return OK
+    return _execute(context, SetConfig(list(zip(argv[2::2], argv[3::2], strict=True))))
 
 
 @_sub("CONFIG RESETSTAT", 2, since="2.0.0", summary="Let INFO count anew")
@@ -64,5 +61,31 @@ def resetstat(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_sub("CONFIG REWRITE", 2, since="2.8.0", summary="Make the configuration file say the present settings")
 def rewrite(context: SessionContext, argv: list[bytes]) -> Any:
-    context.node.settings.rewrite()
+    return _execute(context, RewriteConfig())
+
+
+def _execute(context: SessionContext, request: ConfigRequest) -> Any:
+    """Execute a request in this process, or with `--processes` in all of them."""
+    node, session = context.node.whole, context.session
+    settings, shared = node.settings, node.shared_config
+    if shared is not None and not context.in_transaction:
+        shared.submit(request, lambda error: node.desk.unblock(session, error or _succeeded(settings, request)))
+        node.desk.block(session, Blocked("config"))
+        return NO_REPLY
+    if shared is not None:
+        shared.execute(request)
+    elif isinstance(request, SetConfig):
+        settings.set_many(request.pairs)
+    else:
+        settings.rewrite()
+    return _succeeded(settings, request)
+
+
+def _succeeded(settings: Settings, request: ConfigRequest) -> Any:
+    """Warn about options that were set and have no effect; return the reply."""
+    if isinstance(request, SetConfig):
+        named = {name.decode("latin-1").lower() for name, _ in request.pairs}
+        for name, reason in settings.ignored():
+            if name in named:
+                log.warning("%s has no effect: %s", name, reason)
     return OK

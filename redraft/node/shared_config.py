@@ -1,0 +1,34 @@
+"""The boundary through which CONFIG commands reach all processes of `redraft server --processes`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+import msgspec
+
+from redraft.errors import CommandError
+
+
+class SetConfig(msgspec.Struct, frozen=True, tag=True):
+    """CONFIG SET, in all processes or in none."""
+
+    pairs: list[tuple[bytes, bytes]]
+
+
+class RewriteConfig(msgspec.Struct, frozen=True, tag=True):
+    """CONFIG REWRITE of the file that the parent process was started with."""
+
+
+ConfigRequest = SetConfig | RewriteConfig
+OnResult = Callable[[CommandError | None], None]
+
+
+class SharedConfig(Protocol):
+    """The configuration that a node shares with its sibling processes."""
+
+    def submit(self, request: ConfigRequest, on_result: OnResult) -> None:
+        """Start a request; `on_result` is called later, on the node's thread. Raises CommandError."""
+
+    def execute(self, request: ConfigRequest) -> None:
+        """Block the node until a request is done. Raises CommandError."""

@@ -1,0 +1,56 @@
+"""`redraft server` reports success only for a configuration that can start."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from redraft.__main__ import main
+
+
+@pytest.mark.parametrize(
+    ("options", "reason"),
+    [
+        ("--rename-command flushal x", "No such command"),
+        ("--dir {}/file", "is not a directory"),
+        ("--logfile {}", "is a directory"),
+        ("--http-port 6379", "both need port 6379"),
+        ("--processes 2 --http-port 6381", "both need port 6381"),
+        ("--processes 2 --port 0", "set port or tls-port"),
+        ("--processes 2 --port 65534", "exceed 65535"),
+        ("--processes 2 --bind *", "--announce-address"),
+        ("--initial-cluster 1=127.0.0.1:1 --node-id 2", "has no node 2"),
+        ("--cluster-secret s --require-bootstrap yes", "--bootstrap"),
+        ("--cluster-secret s --require-bootstrap yes --processes 2", "--bootstrap"),
+    ],
+)
+def test_a_start_that_would_fail_is_reported(
+    redraft: Callable[..., Any], tmp_path: Path, options: str, reason: str
+) -> None:
+    (tmp_path / "file").touch()
+    result = redraft("server", "--dir", tmp_path / "data", *options.format(tmp_path).split(), "--check-config")
+    assert result.status != 0
+    assert reason in result.err
+    assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.parametrize("mode", ["always", "everysec", "no"])
+def test_lower_durability_is_a_warning(redraft: Callable[..., Any], tmp_path: Path, mode: str) -> None:
+    result = redraft("server", "--dir", tmp_path, "--appendfsync", mode, "--check-config")
+    assert result.status == 0
+    assert (f"warning: appendfsync {mode} lowers durability" in result.out) == (mode != "always")
+
+
+def test_a_password_is_not_a_help_flag(redraft: Callable[..., Any]) -> None:
+    assert "requirepass -h" in redraft("server", "--requirepass", "-h", "--print-config").lines
+
+
+def test_other_systems_get_one_sentence(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    monkeypatch.setattr(sys, "platform", "darwin")
+    assert main() == 1
+    [line] = capsys.readouterr().err.splitlines()
+    assert "Linux is required" in line
