@@ -3,7 +3,7 @@
 #   kubectl create secret generic redraft --from-literal=password=… --from-literal=cluster-secret=…
 #   kubectl apply -f redraft.yaml
 ---
-# Nodes and clients of this namespace come in, and nobody else.
+# Admits the pods of this namespace.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -113,7 +113,7 @@ spec:
                 set -- --join "$CLUSTER:6379" "$@"
               fi
               exec redraft server --dir /data --bind "${BIND:-*}" --http-port 8080 --rejoin "$CLUSTER:6379" \
-                --announce-address "$HOSTNAME.$CLUSTER-nodes:6379" \
+                --announce-address "$HOSTNAME.$CLUSTER-nodes:6379" --require-bootstrap yes \
                 --requirepass "$PASSWORD" --cluster-secret "$CLUSTER_SECRET" "$@"
             - redraft
           args: ["--initial-shards","1","--replicas","3"]

@@ -22,5 +22,9 @@ resources:
 # Options of `redraft server`, as in [--maxmemory, 1gb].
 options: []
 
-# A ServiceMonitor for the Prometheus operator.
+# Create a ServiceMonitor for the Prometheus operator. It authenticates with the Secret's `password`.
 serviceMonitor: false
+# Its labels, for Prometheus's serviceMonitorSelector; for example {release: kube-prometheus-stack}.
+serviceMonitorLabels: {}
+# The namespace that Prometheus runs in. With serviceMonitor, the NetworkPolicy admits it on the HTTP port.
+prometheusNamespace: monitoring

@@ -38,7 +38,7 @@ spec:
   selector:
     matchLabels: {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: {{ $name }}}
 ---
-# Nodes and clients of this namespace come in, and nobody else.
+# Admits the pods of this namespace and, with a ServiceMonitor, Prometheus on the HTTP port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -50,6 +50,13 @@ spec:
   ingress:
     - from:
         - podSelector: {}
+    {{- if .Values.serviceMonitor }}
+    - from:
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: {{ .Values.prometheusNamespace | default "monitoring" | quote }}}
+      ports:
+        - {port: http, protocol: TCP}
+    {{- end }}
 ---
 # A node that stops asks how many there shall be.
 apiVersion: v1
@@ -113,7 +120,7 @@ spec:
                 set -- --join "$CLUSTER:6379" "$@"
               fi
               exec redraft server --dir /data --bind "${BIND:-*}" --http-port 8080 --rejoin "$CLUSTER:6379" \
-                --announce-address "$HOSTNAME.$CLUSTER-nodes:6379" \
+                --announce-address "$HOSTNAME.$CLUSTER-nodes:6379" --require-bootstrap yes \
                 --requirepass "$PASSWORD" --cluster-secret "$CLUSTER_SECRET" "$@"
             - redraft
           args: {{ toJson (concat (list "--initial-shards" (toString .Values.shards) "--replicas" (toString .Values.replicas)) .Values.options) }}
@@ -170,12 +177,15 @@ apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
   name: {{ $name }}
+  {{- with .Values.serviceMonitorLabels }}
+  labels: {{ toJson . }}
+  {{- end }}
 spec:
   selector:
     matchLabels: {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: {{ $name }}}
   endpoints:
     - port: http
-      basicAuth:
-        username: {name: {{ .Values.secret }}, key: username}
-        password: {name: {{ .Values.secret }}, key: password}
+      authorization:
+        type: Bearer
+        credentials: {name: {{ .Values.secret }}, key: password}
 {{- end }}

@@ -1,0 +1,41 @@
+"""The shipped systemd unit and Helm chart."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+CONTRIB = Path(__file__).parents[1] / "contrib"
+needs_helm = pytest.mark.skipif(shutil.which("helm") is None, reason="helm is not installed")
+
+
+def render(*options: str) -> list[Any]:
+    command = ["helm", "template", "redraft", str(CONTRIB / "kubernetes/chart"), *options]
+    return list(yaml.safe_load_all(subprocess.check_output(command)))
+
+
+@pytest.mark.parametrize("name", ["systemd/redraft.service", "kubernetes/redraft.yaml"])
+def test_deployments_require_an_explicit_bootstrap(name: str) -> None:
+    assert "--require-bootstrap yes" in (CONTRIB / name).read_text()
+
+
+@needs_helm
+def test_the_manifest_is_the_default_output_of_the_chart() -> None:
+    assert render() == list(yaml.safe_load_all((CONTRIB / "kubernetes/redraft.yaml").read_text()))
+
+
+@needs_helm
+def test_prometheus_is_admitted_and_needs_only_the_documented_secret() -> None:
+    objects = {each["kind"]: each for each in render("--set", "serviceMonitor=true,prometheusNamespace=metrics")}
+    assert objects["ServiceMonitor"]["spec"]["endpoints"] == [
+        {"port": "http", "authorization": {"type": "Bearer", "credentials": {"name": "redraft", "key": "password"}}}
+    ]
+    assert objects["NetworkPolicy"]["spec"]["ingress"][1] == {
+        "from": [{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "metrics"}}}],
+        "ports": [{"port": "http", "protocol": "TCP"}],
+    }
