@@ -63,8 +63,10 @@ class Upgrade:
                 if self._release.has_shards:
                     assert nodes[0]("EVAL", SCRIPT, 1, f"data:script:{upgraded}") == 1
                 expected = read_all(nodes[-1]) | expected
-                node.stop()
-                assert_contents(node.start(CURRENT, *options).wait_ready(), expected)
+                # The first node is also rolled back once, which must work until the feature level rises.
+                for build in (CURRENT,) if upgraded else (CURRENT, self._old, CURRENT):
+                    node.stop()
+                    assert_contents(node.start(build, *options).wait_ready(), expected)
             _wait_for_level(nodes)
         for node in nodes:
             assert_contents(node, expected)
@@ -112,6 +114,7 @@ class Upgrade:
                 assert "recover" not in output, output
             if self._release.has_shards or (upgraded == 2 and node is nodes[0]):
                 run(*export)
+                assert b"data:before:counter" in export[2].read_bytes()
             else:
                 output = run(*export, status=4)
                 assert f"node 3 at {nodes[-1].address}" in output.partition("upgrade")[2], output
