@@ -5,19 +5,24 @@ each change exactly once, unless the nodes lose some (by a power cut without `ap
 are put back to older copies): then others come in their places. So when this command follows the log, it checks on each
 new connection that the last change it printed is still there.
 
-Exit status: as that of `redraft status`; 1 if the nodes have lost a change that was printed; 4 if the log no longer has
-the entries that are asked for.
+Exit status: as that of `redraft status`; 1 if the nodes have lost a change that was printed; 4 if the log does not have
+the entries that are asked for, or the node cannot confirm that its log is up to date.
 """
 
 from __future__ import annotations
 
+import sys
 import time
+from itertools import count
 from typing import Any
 
-from redraft.cli.client import NO_ANSWER, NodeClient, Reacher, RefusedError, add_node_options, maps, tls_of
+from redraft.cli.argument_types import non_negative
+from redraft.cli.client import NO_ANSWER, NodeClient, Reacher, RefusedError, add_node_options, maps, pairs, tls_of
 from redraft.cli.offline import json_bytes, moment, print_json, words
 from redraft.cli.parser import Parser
+from redraft.cli.slot_moves import read_ranges
 from redraft.errors import UserError
+from redraft.slots import in_ranges, key_slot
 
 BLOCK_MS = 5000
 AGAIN_SECONDS = 0.5
@@ -32,22 +37,24 @@ def run(arguments: list[str]) -> int:
         examples=("redraft changes 1 --follow", "redraft changes 1 --from 501 --json"),
     )
     parser.add_argument("shard", type=int, nargs="?", default=1, help="its number; 1 by default")
-    parser.add_argument("--from", dest="first", type=int, default=0, metavar="INDEX", help="go on with this entry")
+    parser.add_argument(
+        "--from", dest="first", type=non_negative, default=0, metavar="INDEX", help="go on with this entry"
+    )
     parser.add_argument("--follow", "-f", action="store_true", help="go on with what comes, until Ctrl-C")
     add_node_options(parser)
     parser.add_argument("--json", action="store_true", help="one JSON object a line")
     options = parser.parse_args(arguments)
     reach = Reacher(options.node_address, options.password, tls_of(parser, options))
-    with reach() as first_node:
-        first = str(options.first or (_end(first_node, options.shard) if options.follow else "-"))
+    with _reach_replica(reach, options.shard) as first_node:
+        first = _start(first_node, options.shard, options.first, follow=options.follow)
     node: NodeClient | None = None
     last: list[Any] | None = None
-    is_there = True
+    is_there, has_caught_up = True, False
     block = ["BLOCK", str(BLOCK_MS)] if options.follow else []
     while True:
         try:
             if node is None:
-                node, is_there = reach(), last is None
+                node, is_there = _reach_replica(reach, options.shard), last is None
             if last is not None and not is_there:
                 is_there = _has(node, options.shard, last)
                 continue
@@ -61,8 +68,57 @@ def run(arguments: list[str]) -> int:
         for change in found:
             _show(*change, as_json=options.json)
             first, last = str(change[0] + 1), change
+        sys.stdout.flush()
         if not found and not options.follow:
-            return 0
+            if has_caught_up:
+                return 0
+            _catch_up(node, options.shard)
+            has_caught_up = True
+
+
+def _status(node: NodeClient, shard: int) -> dict[str, Any]:
+    """A shard's row of REDRAFT SHARDS. Raises UserError."""
+    rows = {row["id"]: row for row in maps(node("REDRAFT", "SHARDS"))}
+    if shard not in rows:
+        raise UserError(f"redraft: there is no shard {shard}; the shards are 1 to {len(rows)}", exit_code=4)
+    return rows[shard]
+
+
+def _reach_replica(reach: Reacher, shard: int) -> NodeClient:
+    """Connect to a node that holds the shard, preferring the one that was named. Raises UserError."""
+    node = reach()
+    if _status(node, shard)["applied-index"] is not None:
+        return node
+    with node:
+        table = pairs(node("REDRAFT", "TABLE"))
+    replicas = [replica for row in maps(table["shards"]) if row["id"] == shard for replica in row["replicas"]]
+    return reach(",".join(row["address"] for row in maps(table["nodes"]) if row["id"] in replicas))
+
+
+def _catch_up(node: NodeClient, shard: int) -> None:
+    """Wait until the node has the shard's acknowledged writes, by a linearizable read. Raises UserError."""
+    if not (slots := in_ranges(read_ranges([_status(node, shard)["slots"].encode()]))):
+        return
+    keys = (b"%d" % number for number in count())
+    try:
+        node("EXISTS", next(key for key in keys if key_slot(key) in slots))
+    except RefusedError as error:
+        raise UserError(f"{error}; the log at {node.address} may lack the latest changes", exit_code=4) from error
+
+
+def _start(node: NodeClient, shard: int, first: int, *, follow: bool) -> str:
+    """The first FROM argument; `first` is 0 if none was given. Raises UserError if it is beyond the log."""
+    if not first:
+        return str(_end(node, shard)) if follow else "-"
+    if first > _end(node, shard):
+        _catch_up(node, shard)
+        if first > (end := _end(node, shard)):
+            raise UserError(
+                f"redraft: --from {first} is beyond the log of shard {shard}, which ends at entry {end - 1}; the index"
+                " may be from another shard or from before a restore",
+                exit_code=4,
+            )
+    return str(first)
 
 
 def _has(node: NodeClient, shard: int, last: list[Any]) -> bool:
@@ -84,8 +140,7 @@ def _has(node: NodeClient, shard: int, last: list[Any]) -> bool:
 
 def _end(node: NodeClient, shard: int) -> int:
     """The index that the next entry of a shard will have."""
-    ends = {int(each["id"]): each["commit-index"] for each in maps(node("REDRAFT", "SHARDS"))}
-    return int(ends.get(shard, 0)) + 1
+    return int(_status(node, shard)["commit-index"]) + 1
 
 
 def _show(index: int, time_ms: int, commands: list[list[Any]], *, as_json: bool) -> None:
@@ -94,4 +149,4 @@ def _show(index: int, time_ms: int, commands: list[list[Any]], *, as_json: bool)
         print_json(index=index, time_ms=time_ms, commands=told)
         return
     for number, *argv in commands:
-        print(f"{index}  {moment(time_ms)}  [{number}] {words(argv)}", flush=True)
+        print(f"{index}  {moment(time_ms)}  [{number}] {words(argv)}")

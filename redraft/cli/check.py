@@ -12,7 +12,8 @@ import statistics
 import time
 import uuid
 
-from redraft.cli.client import Reacher, add_node_options, tls_of
+from redraft.cli.argument_types import duration
+from redraft.cli.client import NO_ANSWER, TIMEOUT_SECONDS, Reacher, add_node_options, tls_of
 from redraft.cli.parser import Parser
 from redraft.errors import UserError
 from redraft.resp.client import ErrorReply
@@ -33,19 +34,20 @@ def run(words: list[str]) -> int:
     )
     parser.add_argument("what", choices=["perf"], metavar="perf", help="writes a second, and how long they take")
     parser.add_argument("--clients", type=int, default=50, help="(default %(default)s)")
-    parser.add_argument("--seconds", type=float, default=5.0, help="(default %(default)s)")
+    parser.add_argument("--seconds", type=duration, default=5.0, help="(default %(default)s)")
     add_node_options(parser)
     options = parser.parse_args(words)
-    if options.clients < 1 or options.seconds <= 0:
-        parser.error("--clients and --seconds are more than 0")
+    if options.clients < 1:
+        parser.error("--clients must be at least 1")
     reach = Reacher(options.node_address, options.password, tls_of(parser, options))
     one = _writes(reach, 1, min(1.0, options.seconds / 3))
     many = _writes(reach, options.clients, options.seconds)
     alone_ms, p50_ms = statistics.median(one), statistics.median(many)
+    seconds = max(options.seconds, sum(many) / options.clients / 1000)  # The last writes end after the deadline.
     p99_ms = sorted(many)[len(many) * 99 // 100]
     print(f"one client:  a write takes {alone_ms:.1f} ms")
     print(
-        f"{options.clients} clients: {len(many) / options.seconds:,.0f} writes a second, {p50_ms:.1f} ms at the median,"
+        f"{options.clients} clients: {len(many) / seconds:,.0f} writes a second, {p50_ms:.1f} ms at the median,"
         f" {p99_ms:.1f} ms for the slowest in a hundred, {max(many):.0f} ms at most"
     )
     wrong = []
@@ -75,7 +77,9 @@ def _writes(reach: Reacher, clients: int, seconds: float) -> list[float]:
                 node.send(commands[number])
             end, under_way = time.monotonic() + seconds, clients
             while under_way:
-                for key, _ in selector.select():
+                if not (ready := selector.select(TIMEOUT_SECONDS)):
+                    raise UserError(f"redraft: no write was answered for {TIMEOUT_SECONDS:.0f} s", exit_code=NO_ANSWER)
+                for key, _ in ready:
                     number = key.data
                     reply = nodes[number].read()
                     if isinstance(reply, ErrorReply):

@@ -240,6 +240,8 @@ def add_access_options(parser: argparse._ActionsContainer) -> None:
 def tls_of(parser: argparse.ArgumentParser, options: argparse.Namespace) -> Tls | None:
     """How to speak TLS, as the command line says; None where it is not spoken."""
     if options.tls:
+        if options.key and not options.cert:
+            parser.error("--key needs --cert")
         return Tls(options.cacert, options.cert, options.key)
     if options.cacert or options.cert or options.key:
         parser.error("--cacert, --cert and --key need --tls")

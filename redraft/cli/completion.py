@@ -17,7 +17,11 @@ _redraft() {
   elif [ "${COMP_WORDS[1]}" = server ]; then
     words="@OPTIONS@"
   else
-    words="--node-address --password --tls --json --help"
+    case ${COMP_WORDS[1]} in
+      log|image|repair|recover|local|restore|cluster|completion) words="--help" ;;
+      top|check) words="--node-address --password --tls --help" ;;
+      *) words="--node-address --password --tls --json --help" ;;
+    esac
   fi
   COMPREPLY=($(compgen -W "$words" -- "$word"))
 }

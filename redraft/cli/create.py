@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import socket
+import sys
 import time
 
 from redraft.addresses import is_loopback, split_address
@@ -30,6 +31,7 @@ from redraft.cluster.invitation import MOST_REPLICAS
 from redraft.errors import UserError
 from redraft.ids import MOST_SHARDS
 
+DEFAULT_REPLICAS = 3
 FOUNDING_SECONDS = 60.0
 STARTING_SECONDS = 30.0
 """How long a node may take to listen: a script starts the nodes in one line, and founds the cluster in the next.
@@ -49,18 +51,25 @@ def run(words: list[str]) -> int:
     )
     parser.add_argument("--shards", type=int, default=1, help="how many parts the data have (default: 1)")
     parser.add_argument(
-        "--replicas", type=int, default=3, help="on how many nodes each of several shards is (default: 3)"
+        "--replicas", type=int, help=f"replicas per shard, if there are several (default: {DEFAULT_REPLICAS})"
     )
     add_access_options(parser)
     parser.add_argument("--json", action="store_true", help="the answer as JSON")
     options = parser.parse_args(words)
-    if not 1 <= options.shards <= MOST_SHARDS or not 1 <= options.replicas <= MOST_REPLICAS:
+    replicas = DEFAULT_REPLICAS if options.replicas is None else options.replicas
+    if not 1 <= options.shards <= MOST_SHARDS or not 1 <= replicas <= MOST_REPLICAS:
         parser.error(f"a cluster has 1 to {MOST_SHARDS} shards, each on 1 to {MOST_REPLICAS} nodes")
     addresses = options.addresses.split(",")
     _check(parser, addresses)
-    create(addresses, options.shards, options.replicas, options.password, tls_of(parser, options))
+    if options.replicas and options.shards == 1 and replicas < len(addresses):
+        parser.error(f"--replicas {replicas} needs --shards 2 or more: a single shard is on every node")
+    if options.replicas and replicas > len(addresses):
+        print(
+            f"redraft: warning: shards have {len(addresses)} of {replicas} replicas until nodes join", file=sys.stderr
+        )
+    create(addresses, options.shards, replicas, options.password, tls_of(parser, options))
     if options.json:
-        print(json.dumps({"nodes": addresses, "shards": options.shards, "replicas": options.replicas}))
+        print(json.dumps({"nodes": addresses, "shards": options.shards, "replicas": replicas}))
     else:
         parts = "one shard" if options.shards == 1 else f"{options.shards} shards"
         print(f"a cluster of {len(addresses)} nodes and {parts}; try: redraft shards -a {addresses[0]}")

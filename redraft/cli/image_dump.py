@@ -7,22 +7,34 @@ in the directory changes. Exit status: see `cli.offline`.
 from __future__ import annotations
 
 import argparse
+import sys
 import time
 from typing import Any
 
 from redraft import glob
 from redraft.cli import contents
-from redraft.cli.offline import json_bytes, json_members, members, moment, opened, print_json, print_node
+from redraft.cli.argument_types import local_directory, non_negative
+from redraft.cli.offline import (
+    json_bytes,
+    json_members,
+    members,
+    moment,
+    opened,
+    print_json,
+    print_node,
+    refuse_unfinished,
+)
 from redraft.cli.parser import Parser
 from redraft.commands.dump_contents import content_of
 from redraft.errors import DamagedDataError, StorageError, UserError
-from redraft.ids import GroupId
+from redraft.ids import CONFIG_GROUP, GroupId
 from redraft.keyspace.image_keys import key_of
 from redraft.rdb import payload
 from redraft.resp.quoting import quoted
 from redraft.server.shard_storage import point_of
 from redraft.shard.shard import FlushPoint
 from redraft.storage.image_reader import ImageReader
+from redraft.storage.log_reader import GroupState
 from redraft.storage.stopped import StoppedDirectory
 from redraft.values import codec
 from redraft.values.value import AnyValue
@@ -41,11 +53,11 @@ def run(arguments: list[str]) -> int:
         help="show its keys, as of the last flush",
         examples=("redraft image dump redraft-data --match 'user:*' --values",),
     )
-    dump.add_argument("dir", help="the node's data directory; it is not changed")
+    dump.add_argument("dir", type=local_directory, help="the node's data directory; it is not changed")
     dump.add_argument("--group", type=int, help="only this shard's group")
-    dump.add_argument("--db", type=int, metavar="N", help="only this database")
+    dump.add_argument("--db", type=non_negative, metavar="N", help="only this database")
     dump.add_argument("--match", default="*", metavar="PATTERN", help="only keys that match, as in KEYS")
-    dump.add_argument("--limit", type=int, help="show no more keys than this")
+    dump.add_argument("--limit", type=non_negative, help="show no more keys than this")
     dump.add_argument("--values", action="store_true", help="show what the keys hold")
     dump.add_argument("--payloads", action="store_true", help="show what DUMP would answer, in hex, for RESTORE")
     dump.add_argument("--json", action="store_true", help="one JSON object a line")
@@ -66,7 +78,8 @@ class _Dump:
         self._damaged = False
 
     def run(self) -> int:
-        groups = [group for group in self._directory.groups() if self._options.group in (None, group)]
+        logs, present = self._shard_logs(), self._directory.groups()
+        groups = [group for group in sorted({*present, *logs}) if self._options.group in (None, group)]
         print_node(self._directory, as_json=self._options.json)
         if not groups and self._options.group is not None:
             raise UserError(f"redraft: there is no shard {self._options.group} in {self._directory.path}")
@@ -74,14 +87,40 @@ class _Dump:
             if self._directory.installs_snapshot(group):
                 self._tell_installation(group)
             try:
-                if self._directory.was_never_written(group):
+                if group not in present or self._directory.was_never_written(group):
+                    self._check_current(logs.get(group), 0)
                     self._tell_nothing(group)
                     continue
                 with self._directory.image(group) as image:
-                    self._show_image(group, image)
+                    self._show_image(group, image, logs.get(group))
             except StorageError as error:
                 self._tell_damage(group, str(error))
+        refuse_unfinished(self._directory)
         return 1 if self._damaged else 0
+
+    def _shard_logs(self) -> dict[GroupId, GroupState]:
+        """The extent of each shard's log. Images can still be dumped if the log is unreadable."""
+        try:
+            with self._directory.log() as log:
+                return {state.group: state for state in log.groups() if state.group != CONFIG_GROUP}
+        except StorageError as error:
+            if not self._directory.groups():
+                raise
+            print(f"redraft: warning: cannot check that the images are current: {error}", file=sys.stderr)
+            return {}
+
+    def _check_current(self, log: GroupState | None, applied: int) -> None:
+        """Warn if the log has later entries than the image. Raises DamagedDataError if there is a gap between them."""
+        if log is None or self._directory.has_obsolete_log(log.group):
+            return
+        if applied < log.start.index:
+            raise DamagedDataError(
+                f"the image of shard {log.group} is missing or stale: entries {applied + 1} to {log.start.index} are"
+                " in neither the image nor the log"
+            )
+        if 0 < applied < log.last:
+            later = f"entries {applied + 1} to {log.last} of shard {log.group}"
+            print(f"redraft: {later} are not in the image yet; see redraft log dump", file=sys.stderr)
 
     def _tell_damage(self, group: GroupId, sentence: str, **fields: Any) -> None:
         self._damaged = True
@@ -106,14 +145,16 @@ class _Dump:
         else:
             print(f"group {group}: the image is empty: nothing was flushed yet, everything is in the log")
 
-    def _show_image(self, group: GroupId, image: ImageReader) -> None:
+    def _show_image(self, group: GroupId, image: ImageReader, log: GroupState | None) -> None:
         meta = image.meta()
         if meta is None:
+            self._check_current(log, 0)
             self._tell_nothing(group)
             return
         point = point_of(image.path, meta)
         self._show_point(group, meta.format, point)
         self._show_keys(group, image, point)
+        self._check_current(log, point.applied.index)
 
     def _show_point(self, group: GroupId, form: int, point: FlushPoint) -> None:
         applied, keyspace = point.applied, point.keyspace

@@ -16,6 +16,7 @@ from pathlib import Path
 
 import msgspec
 
+from redraft.cli.argument_types import local_directory
 from redraft.cli.parser import Parser
 from redraft.errors import StorageError, UserError
 from redraft.server.listeners import check_ports
@@ -56,7 +57,9 @@ def run(arguments: list[str]) -> int:
         epilog="What follows -- goes to every node.",
         examples=("redraft local --dir /tmp/cluster", "redraft local --dir /tmp/cluster -- --appendfsync everysec"),
     )
-    parser.add_argument("--dir", required=True, help="where the nodes' directories are, or shall be")
+    parser.add_argument(
+        "--dir", required=True, type=local_directory, help="where the nodes' directories are, or shall be"
+    )
     parser.add_argument("--nodes", type=int, help="how many nodes (default: as many as the directory has, or 3)")
     parser.add_argument(
         "--port", type=int,
@@ -70,6 +73,7 @@ def run(arguments: list[str]) -> int:
     check_whose(path, FILE)
     try:
         make_directory(path)
+        _check_complete(path, options.nodes)
         # Another process that listens on one of the ports would be mistaken for our node.
         plan = make_plan(path / FILE, options.nodes, options.port, lambda ports: check_ports(settings, ports))
     except OSError as error:
@@ -90,10 +94,18 @@ def run(arguments: list[str]) -> int:
 
 def _settings(words: list[str]) -> Settings:
     """Parse the options that all nodes get. Raises UserError, also for an option in `OWN`."""
+    if words and not words[0].startswith("--"):
+        raise UserError("redraft: only server options may follow --; for a file, use -- --include FILE", exit_code=2)
     for name in (word.partition("=")[0].removeprefix("--").lower() for word in words if word.startswith("--")):
         if name in OWN:
             raise UserError(f"redraft: the nodes cannot all have the same {name}: leave it out behind --", exit_code=2)
     return Settings.from_command_line(words)
+
+
+def _check_complete(path: Path, nodes: int | None) -> None:
+    """Raise UserError if the plan was lost, and a new one might leave out existing nodes."""
+    if nodes is None and not (path / FILE).exists() and any(path.glob("n*/node.json")):
+        raise UserError(f"redraft: {path} has node directories but no {FILE}; give its size with --nodes")
 
 
 def _http_port(settings: Settings, number: int) -> int:

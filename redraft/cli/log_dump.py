@@ -8,11 +8,23 @@ Nothing in the directory changes. Exit status: see `cli.offline`.
 from __future__ import annotations
 
 import argparse
+import sys
 from typing import Any, NamedTuple
 
 import msgspec
 
-from redraft.cli.offline import json_bytes, json_members, members, moment, opened, print_json, print_node, words
+from redraft.cli.argument_types import local_directory, non_negative
+from redraft.cli.offline import (
+    json_bytes,
+    json_members,
+    members,
+    moment,
+    opened,
+    print_json,
+    print_node,
+    refuse_unfinished,
+    words,
+)
 from redraft.cli.parser import Parser
 from redraft.cluster.config_group import Proposal, decode_proposal
 from redraft.cluster.words import change_in_words
@@ -67,14 +79,18 @@ def run(arguments: list[str]) -> int:
         formatter_class=_Formatter,
         examples=("redraft log dump redraft-data --group 1 --from 500 --limit 20",),
     )
-    dump.add_argument("dir", help="the node's data directory; it is not changed")
+    dump.add_argument("dir", type=local_directory, help="the node's data directory; it is not changed")
     dump.add_argument("--group", type=int, help="only this Raft group")
-    dump.add_argument("--from", dest="first", type=int, default=0, metavar="INDEX", help="the first entry to show")
-    dump.add_argument("--to", dest="last", type=int, default=LAST_NUMBER, metavar="INDEX", help="the last one")
+    dump.add_argument(
+        "--from", dest="first", type=non_negative, default=0, metavar="INDEX", help="the first entry to show"
+    )
+    dump.add_argument("--to", dest="last", type=non_negative, default=LAST_NUMBER, metavar="INDEX", help="the last one")
     dump.add_argument("--kind", action="append", choices=KINDS, help="only entries of this kind (may be repeated)")
-    dump.add_argument("--limit", type=int, help="show no more entries than this")
+    dump.add_argument("--limit", type=non_negative, help="show no more entries than this")
     dump.add_argument("--json", action="store_true", help="one JSON object a line")
     options = parser.parse_args(arguments)
+    if options.first > options.last:
+        parser.error("--from must not be greater than --to")
     with opened(options.dir) as directory, directory.log() as log:
         return _Dump(options, directory, log).run()
 
@@ -111,6 +127,7 @@ class _Dump:
         for state in wanted:
             self._show_state(state)
             self._show_entries(state)
+        refuse_unfinished(self._directory)
         return 1 if self._damaged else 0
 
     def _show_state(self, state: GroupState) -> None:
@@ -134,6 +151,9 @@ class _Dump:
             print("  a snapshot was being installed when the node stopped: its next start begins this log anew")
 
     def _show_entries(self, state: GroupState) -> None:
+        if 0 < (self._options.first or self._options.last) <= state.start.index:
+            compacted = f"group {state.group} is compacted up to entry {state.start.index}"
+            print(f"redraft: warning: {compacted}, so requested entries are missing", file=sys.stderr)
         for found in self._log.entries(state, self._options.first, self._options.last):
             if isinstance(found, Hole):
                 shown = Shown("damaged", found.first, found.last, damage=found.reason)

@@ -70,6 +70,10 @@ MODULES = {
 
 
 HELP = ("-h", "--help", "help")
+LISTINGS = ("log", "image", "changes", "completion", "status", "members", "shards", "table", "diff", "moves")
+"""Subcommands whose only job is to print, so that a reader may stop early."""
+BROKEN_PIPE = 141
+"""The exit status of any other subcommand whose output is closed: it may not have finished. As for SIGPIPE."""
 VERSION = ("-v", "--version", "version")
 
 
@@ -82,6 +86,7 @@ def load(words: list[str]) -> None:
 def main(argv: list[str] | None = None) -> int:
     """Run the command line; its exit status."""
     words = sys.argv[1:] if argv is None else argv
+    status = None
     try:
         status = _run(words)
         sys.stdout.flush()
@@ -101,7 +106,9 @@ def main(argv: list[str] | None = None) -> int:
     except BrokenPipeError:
         # Whoever read the output wants no more of it (head, less); the flush at the exit must not complain again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return 0
+        if status is not None:
+            return status
+        return 0 if not words or words[0] in LISTINGS or {*words} & {*HELP, "--print-config"} else BROKEN_PIPE
 
 
 def _run(words: list[str]) -> int:

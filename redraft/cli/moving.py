@@ -22,6 +22,8 @@ STUCK_SECONDS = 600
 
 def replicas(node: Asked, shard: int, nodes: list[int]) -> dict[str, Any]:
     """Have a shard held by some nodes, and by no others; it is done when this returns. Raises UserError."""
+    if len({*nodes}) < len(nodes):
+        raise UserError("redraft: a node is given twice; it can hold only one replica of a shard", exit_code=2)
     _insist(node, ("REPLICAS", str(shard), *map(str, nodes)), lambda _: None)
     return {"shard": shard, "nodes": sorted({*nodes})}
 
@@ -116,9 +118,10 @@ def take_out(
                 raise
         try:
             node = others()
-        except UserError:
+        except UserError as error:
             if is_told and words == ("LEAVE",):
-                return None  # it has stopped itself, most likely since it is out
+                advice = f"node {number} may still be a member; check redraft members before deleting its data"
+                raise UserError(f"{error}; {advice}", exit_code=5) from error
             raise
         if all(each["id"] != number for each in maps(pairs(node("REDRAFT", "TABLE"))["nodes"])):
             return None

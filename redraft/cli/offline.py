@@ -11,7 +11,7 @@ import json
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -21,9 +21,24 @@ from redraft.resp.quoting import quoted
 from redraft.storage.stopped import StoppedDirectory
 
 
+def refuse_parent_directory(path: Path) -> None:
+    """Raise UserError, naming the nodes' directories, if `path` holds nodes, as that of `--processes` does."""
+    with suppress(OSError):  # Opening the directory reports it.
+        if not any(path.glob("node.json*")) and (nodes := sorted(path.glob("*/node.json"))):
+            names = ", ".join(str(node.parent) for node in nodes)
+            raise UserError(f"redraft: {path} is not a node's directory, but these are: {names}")
+
+
+def refuse_unfinished(directory: StoppedDirectory) -> None:
+    """Raise UserError if the directory was left by an interrupted restore."""
+    if directory.identity.unfinished:
+        raise UserError(f"redraft: {directory.path} is incomplete, because its restore was interrupted")
+
+
 @contextmanager
 def opened(path: str) -> Iterator[StoppedDirectory]:
     """A stopped node's directory. Raises UserError, StorageError."""
+    refuse_parent_directory(Path(path))
     try:
         directory = StoppedDirectory(Path(path))
     except DirectoryInUseError as error:

@@ -10,7 +10,8 @@ from __future__ import annotations
 from contextlib import ExitStack
 from pathlib import Path
 
-from redraft.cli.offline import confirm, members
+from redraft.cli.argument_types import local_directory
+from redraft.cli.offline import confirm, members, refuse_parent_directory
 from redraft.cli.parser import Parser
 from redraft.errors import DirectoryInUseError, UserError
 from redraft.ids import GroupId
@@ -39,19 +40,31 @@ def run(arguments: list[str]) -> int:
         examples=("redraft recover --dir n1", "redraft recover --dir n1 --dir n2 --to together"),
     )
     parser.add_argument(
-        "--dir", required=True, action="append",
+        "--dir", required=True, action="append", type=local_directory,
         help="the node's data directory; give those of all nodes that are left: of each shard the one counts that has"
         " most of it",
     )  # fmt: skip
-    parser.add_argument("--to", metavar="NEW", help="with several: the data directory of the new cluster's first node")
+    parser.add_argument(
+        "--to",
+        type=local_directory,
+        metavar="NEW",
+        help="with several: the data directory of the new cluster's first node",
+    )
     parser.add_argument("--yes", action="store_true", help="do it without asking")
     options = parser.parse_args(arguments)
     paths = [Path(each) for each in options.dir]
     if (len(paths) > 1) != bool(options.to):
         parser.error("several directories need --to, where what they have is put together; one does not take it")
+    if len({path.resolve() for path in paths}) < len(paths):
+        parser.error("a directory is given twice")
+    if options.to and any(Path(options.to).resolve().is_relative_to(path.resolve()) for path in paths):
+        parser.error("--to must be outside the directories that are recovered")
     for path in paths:
-        if read_identity(path) is None:
+        refuse_parent_directory(path)
+        if (identity := read_identity(path)) is None:
             raise UserError(f"redraft: {path} is not a node's directory: it has no node.json")
+        if identity.removed or identity.outdated:
+            print(f"warning: {path} is stale: its cluster continued without it, so it lacks the later writes")
     try:
         return _unite(paths, Path(options.to), yes=options.yes) if options.to else _recover(path, yes=options.yes)
     except DirectoryInUseError as error:

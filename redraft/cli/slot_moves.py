@@ -28,6 +28,10 @@ MEASURES = ("keys", "bytes", "load", "slots")
 """What `rebalance` can even out."""
 NO_LEADER = ("CLUSTERDOWN", "UNKNOWN")
 """The error codes of a cluster that has no leader for the moment."""
+CROSSSLOT_WARNING = (
+    "redraft: warning: after a split, transactions, scripts and multi-key commands such as RENAME, LMOVE or BLPOP get"
+    " CROSSSLOT if their keys are in different shards; give keys that are used together one hash tag"
+)
 
 
 def moves(node: Asked) -> list[dict[str, Any]]:
@@ -51,6 +55,7 @@ def move(node: Asked, slots: str, shard: int, *, waits: bool) -> list[dict[str, 
 def split(node: Asked, shard: int, *how: str) -> list[dict[str, Any]]:
     """Give slots of a shard to others; the moves that bring them there: none if it is divided so already. Raises
     UserError."""
+    print(CROSSSLOT_WARNING, file=sys.stderr)
     last = pairs(node("REDRAFT", "TABLE")).get("last-move")
     after = () if last is None else ("AFTER", str(last))  # an older version may divide it twice if a node is lost
     words = ("REDRAFT", "SPLIT", str(shard), *how, *after)
@@ -116,7 +121,7 @@ def all_done(over: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def wait(node: Asked, numbers: Collection[int]) -> list[dict[str, Any]]:
-    """Wait until moves are over, and show meanwhile how far they are; return the last known state of each. Raises
+    """Wait until moves are over, and show meanwhile how far they are; return each with its outcome. Raises
     UserError."""
     line = ProgressLine()
     known: dict[int, dict[str, Any]] = {}
@@ -146,7 +151,8 @@ def wait(node: Asked, numbers: Collection[int]) -> list[dict[str, Any]]:
         raise UserError(f"{error}; {_named(numbers)} on: redraft moves tells how far", exit_code=NO_ANSWER) from error
     finally:
         line.clear()
-    return [known[number] for number in sorted(known)]
+    over = [known[number] for number in sorted(known)]
+    return over if all(each["state"] in OVER for each in over) else _as_ended(node, over)
 
 
 def _named(numbers: Collection[int]) -> str:

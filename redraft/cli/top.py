@@ -5,13 +5,13 @@ If the output is no terminal, it is printed once. Exit status: as that of `redra
 
 from __future__ import annotations
 
-import math
 import sys
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+from redraft.cli.argument_types import duration
 from redraft.cli.client import Reacher, add_node_options, maps, tls_of
 from redraft.cli.parser import Parser
 from redraft.cli.slot_moves import size
@@ -19,6 +19,7 @@ from redraft.cli.survey import MOST_ASKED_AT_ONCE, STATUSES, Survey, survey
 from redraft.cli.tables import lines_of
 from redraft.errors import UserError
 
+INTERVAL_SECONDS = 2.0
 CLEAR = "\x1b[H\x1b[J"
 """The escape sequence that clears a terminal."""
 
@@ -30,11 +31,11 @@ def run(words: list[str]) -> int:
         description="A cluster as it is now: nodes, shards, commands a second. Ctrl-C ends it.",
         examples=("redraft top -a localhost:7001",),
     )
-    parser.add_argument("--every", type=float, default=2.0, metavar="SECONDS", help="(default %(default)s)")
+    parser.add_argument("--every", type=duration, metavar="SECONDS", help=f"(default {INTERVAL_SECONDS})")
     add_node_options(parser)
     options = parser.parse_args(words)
-    if not 0 < options.every < math.inf:
-        parser.error("--every is more than 0")
+    if options.every and not sys.stdout.isatty():
+        print("redraft: --every needs a terminal; printing one sample", file=sys.stderr)
     reach = Reacher(options.node_address, options.password, tls_of(parser, options))
     while True:
         found, lines = _look(reach)
@@ -42,7 +43,7 @@ def run(words: list[str]) -> int:
             print("\n".join(lines))
             return STATUSES[found.state]
         print(CLEAR + "\n".join(lines), flush=True)
-        time.sleep(options.every)
+        time.sleep(options.every or INTERVAL_SECONDS)
 
 
 def _look(reach: Reacher) -> tuple[Survey, list[str]]:

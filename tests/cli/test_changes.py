@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 
 from redraft.cli import changes
-from redraft.cli.client import NO_ANSWER
+from redraft.cli.client import NO_ANSWER, RefusedError
 from redraft.errors import UserError
 
 
@@ -19,6 +20,8 @@ class Node:
         self.found = list(found)
 
     def __call__(self, *words: str) -> Any:
+        if words == ("REDRAFT", "SHARDS"):
+            return [[b"id", 1, b"applied-index", 2, b"commit-index", 2]]
         _, verb, _, _, first, *options = words
         assert verb == "CHANGES"
         later = [each for each in self.found if each[0] >= int(first)]
@@ -72,3 +75,25 @@ def test_what_came_in_place_of_lost_changes_is_not_told_as_if_it_followed_them(
     done = follow(Node(first, change(5, b"2")), Node(first, *others))
     assert [each["index"] for each in done.records] == [3, 5]
     assert (done.status, "have lost entry 5, which was told" in done.err) == (1, True)
+
+
+def test_a_replica_is_found_and_must_be_up_to_date(
+    redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def outsider(*words: str) -> Any:
+        nodes = [[b"id", 1, b"address", b"db1:1"], [b"id", 2, b"address", b"db2:1"]]
+        table = [b"nodes", nodes, b"shards", [[b"id", 1, b"replicas", [2]]]]
+        return {"SHARDS": [[b"id", 1, b"applied-index", None]], "TABLE": table}[words[1]]
+
+    def isolated_replica(*words: str) -> Any:
+        if words[0] == "EXISTS":
+            raise RefusedError("redraft: CLUSTERDOWN")
+        if words[1] == "SHARDS":
+            return [[b"id", 1, b"applied-index", 3, b"slots", b"0-99"]]
+        return [change(3, b"1")] if words[4] == "-" else []
+
+    nodes = {"": MagicMock(side_effect=outsider), "db2:1": MagicMock(side_effect=isolated_replica)}
+    monkeypatch.setattr(changes, "Reacher", lambda *_: lambda address="": nodes[address])
+    done = redraft("changes", "--json")
+    assert (done.status, [each["index"] for each in done.records]) == (4, [3])
+    assert "may lack the latest changes" in done.err

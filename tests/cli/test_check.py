@@ -20,3 +20,11 @@ def test_a_node_that_closes_the_connection_ends_the_check(monkeypatch: pytest.Mo
     with pytest.raises(UserError, match="has closed the connection") as raised:
         check._writes(Mock(return_value=NodeClient("a:1")), 1, 1.0)
     assert raised.value.exit_code == NO_ANSWER
+
+
+def test_a_node_that_hangs_ends_the_check(monkeypatch: pytest.MonkeyPatch) -> None:
+    selector = MagicMock()
+    selector.__enter__().select.side_effect = [[]]
+    monkeypatch.setattr("selectors.DefaultSelector", lambda: selector)
+    with pytest.raises(UserError, match="no write was answered"):
+        check._writes(Mock(), 1, 1.0)

@@ -147,11 +147,8 @@ def test_when_the_node_that_was_asked_dies_another_is_asked_whether_it_is_done(
     assert other.asked == ["TABLE", then]
     take_out(cast(NodeClient, Node(dead)), lambda: cast(NodeClient, Node(gone)), 2, *words)
     alone = cast(NodeClient, Node(LATE, [b"version", 7], dead))
-    if words == ("LEAVE",):
+    with pytest.raises(UserError, match="may still be a member" if words == ("LEAVE",) else "no node answers"):
         take_out(alone, nobody, 2, *words)
-    else:
-        with pytest.raises(UserError, match="no node answers"):
-            take_out(alone, nobody, 2, *words)
 
 
 def test_a_node_that_became_a_voter_by_a_lost_node_was_promoted() -> None:

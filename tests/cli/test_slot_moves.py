@@ -301,3 +301,9 @@ def test_who_asks_for_moves_where_there_were_none_is_told_so(
     monkeypatch.setattr(command_line, "AnyNode", nullcontext)
     assert command_line.run("moves", ["-a", "127.0.0.1:1"]) == 0
     assert capsys.readouterr().out == "no slots have moved\n"
+
+
+def test_a_cancelled_move_is_an_error_even_if_the_cluster_has_forgotten_it() -> None:
+    cluster = Cluster(([3], [row(3, "copies")]), ([], []))
+    with pytest.raises(UserError, match="move 3 was cancelled"):
+        move(cast(NodeClient, cluster), "0-4095", 2, waits=True)
