@@ -21,6 +21,7 @@ from redraft.cli.client import NO_ANSWER, NodeClient, Reacher, RefusedError, add
 from redraft.cli.offline import json_bytes, moment, print_json, words
 from redraft.cli.parser import Parser
 from redraft.cli.slot_moves import read_ranges
+from redraft.cli.versions import read_shards, upgrade_needed
 from redraft.errors import UserError
 from redraft.slots import in_ranges, key_slot
 
@@ -78,7 +79,9 @@ def run(arguments: list[str]) -> int:
 
 def _status(node: NodeClient, shard: int) -> dict[str, Any]:
     """A shard's row of REDRAFT SHARDS. Raises UserError."""
-    rows = {row["id"]: row for row in maps(node("REDRAFT", "SHARDS"))}
+    rows = {row["id"]: row for row in read_shards(node)}
+    if not rows:
+        raise upgrade_needed(node, f"redraft: the version at {node.address} does not support changes")
     if shard not in rows:
         raise UserError(f"redraft: there is no shard {shard}; the shards are 1 to {len(rows)}", exit_code=4)
     return rows[shard]

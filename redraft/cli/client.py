@@ -17,7 +17,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple, Protocol
 
-from redraft.addresses import DEFAULT_PORT as DEFAULT_PORT
 from redraft.addresses import parse_endpoints, split_address, with_port
 from redraft.errors import UserError
 from redraft.resp.client import NOTHING, BadReplyError, ErrorReply, ReplyReader

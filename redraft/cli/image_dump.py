@@ -29,6 +29,7 @@ from redraft.commands.dump_contents import content_of
 from redraft.errors import DamagedDataError, StorageError, UserError
 from redraft.ids import CONFIG_GROUP, GroupId
 from redraft.keyspace.image_keys import key_of
+from redraft.raft.messages import OUTSIDE
 from redraft.rdb import payload
 from redraft.resp.quoting import quoted
 from redraft.server.shard_storage import point_of
@@ -88,8 +89,7 @@ class _Dump:
                 self._tell_installation(group)
             try:
                 if group not in present or self._directory.was_never_written(group):
-                    self._check_current(logs.get(group), 0)
-                    self._tell_nothing(group)
+                    self._tell_nothing(group, logs.get(group))
                     continue
                 with self._directory.image(group) as image:
                     self._show_image(group, image, logs.get(group))
@@ -138,18 +138,20 @@ class _Dump:
         else:
             print(f"group {group}: {sentence}")
 
-    def _tell_nothing(self, group: GroupId) -> None:
+    def _tell_nothing(self, group: GroupId, log: GroupState | None) -> None:
+        self._check_current(log, 0)
         if self._options.json:
             installs = self._directory.installs_snapshot(group)
             print_json(record="image", group=group, applied=None, installs_snapshot=installs)
+        elif log is not None and log.start.conf == OUTSIDE and not log.last:
+            print(f"group {group}: this node holds no replica of the shard")
         else:
             print(f"group {group}: the image is empty: nothing was flushed yet, everything is in the log")
 
     def _show_image(self, group: GroupId, image: ImageReader, log: GroupState | None) -> None:
         meta = image.meta()
         if meta is None:
-            self._check_current(log, 0)
-            self._tell_nothing(group)
+            self._tell_nothing(group, log)
             return
         point = point_of(image.path, meta)
         self._show_point(group, meta.format, point)

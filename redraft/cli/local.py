@@ -95,7 +95,7 @@ def run(arguments: list[str]) -> int:
 def _settings(words: list[str]) -> Settings:
     """Parse the options that all nodes get. Raises UserError, also for an option in `OWN`."""
     if words and not words[0].startswith("--"):
-        raise UserError("redraft: only server options may follow --; for a file, use -- --include FILE", exit_code=2)
+        raise UserError("redraft: only server options may follow --, not a config file", exit_code=2)
     for name in (word.partition("=")[0].removeprefix("--").lower() for word in words if word.startswith("--")):
         if name in OWN:
             raise UserError(f"redraft: the nodes cannot all have the same {name}: leave it out behind --", exit_code=2)

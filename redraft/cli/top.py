@@ -12,11 +12,12 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from redraft.cli.argument_types import duration
-from redraft.cli.client import Reacher, add_node_options, maps, tls_of
+from redraft.cli.client import Reacher, add_node_options, tls_of
 from redraft.cli.parser import Parser
 from redraft.cli.slot_moves import size
 from redraft.cli.survey import MOST_ASKED_AT_ONCE, STATUSES, Survey, survey
 from redraft.cli.tables import lines_of
+from redraft.cli.versions import read_shards
 from redraft.errors import UserError
 
 INTERVAL_SECONDS = 2.0
@@ -50,7 +51,7 @@ def _look(reach: Reacher) -> tuple[Survey, list[str]]:
     """A cluster at one moment, and how it is shown. Raises UserError."""
     with reach() as node:
         found = survey(node, reach)
-        shards = maps(node("REDRAFT", "SHARDS"))
+        shards = read_shards(node) or [{"leader-id": found.here["leader-id"]}]
     leads = Counter(shard["leader-id"] for shard in shards)
 
     def row(member: dict[str, Any]) -> dict[str, Any]:

@@ -39,7 +39,7 @@ def make_compacted_node(path: Path, *, unfinished: bool = False) -> None:
         ("cluster create 127.0.0.1:1 127.0.0.1:2 --replicas 1", "a single shard is on every node"),
         ("local --dir ''", "name is empty"),
         ("local --dir s3://bucket", "is a URL"),
-        ("local --dir new -- redraft.conf", "--include FILE"),
+        ("local --dir new -- redraft.conf", "not a config file"),
         ("recover --dir a --to '' --yes", "name is empty"),
         ("recover --dir a --dir ./a --to b --yes", "given twice"),
         ("recover --dir a --dir b --to a/new --yes", "must be outside"),
