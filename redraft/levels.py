@@ -48,5 +48,7 @@ CHECKPOINTS = 18
 SIDELOADING = 18
 EVICTION_HOLD = 19
 """The config log can record that eviction was enabled after an upgrade (`node.eviction_hold`)."""
+USAGE_HISTORY = 19
+"""Slot migrations log the LRU or LFU history of their keys (`node.usage_transfer`)."""
 NEWEST = 19
 """What this version knows."""

@@ -14,6 +14,8 @@ deadlines are to be shifted.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 
 from redraft.commands import parse
@@ -25,7 +27,8 @@ from redraft.keyspace import library
 from redraft.keyspace.bulk import MORE_OF_IT, RECEIPTS
 from redraft.keyspace.database import Database
 from redraft.keyspace.ownership import ALL_SLOTS, STALE, Ownership
-from redraft.levels import BULKS, CHECKPOINTS, MOVES, SETTLING
+from redraft.keyspace.uses import decode_history
+from redraft.levels import BULKS, CHECKPOINTS, MOVES, SETTLING, USAGE_HISTORY
 from redraft.resp.reply import OK, Status
 from redraft.slots import SlotRanges, in_ranges, key_slot
 from redraft.values import codec
@@ -33,6 +36,8 @@ from redraft.values.value import is_divisible
 
 CLEARED_KEYS = 250
 """About so many keys are deleted by one entry, two milliseconds' work."""
+MEASURED_KEYS = 2048
+"""More than one command brings, so that the size of its collections is measured and not extrapolated."""
 LAST_MS = 2**63 - 1
 """The latest deadline that a record can hold."""
 MORE = Status(b"MORE")
@@ -71,6 +76,26 @@ def _known(context: Context) -> Ownership:
     return context.keyspace.ownership
 
 
+@contextmanager
+def _accounted(context: Context, move: int) -> Iterator[None]:
+    """Attribute the memory that is allocated or freed in the block to a move."""
+    before_bytes = _measure(context)
+    yield
+    context.keyspace.migrations.add(move, _measure(context) - before_bytes)
+
+
+def _measure(context: Context) -> int:
+    for database in context.keyspace.databases.values():
+        database.footprint.count(MEASURED_KEYS, database.peek)
+    return context.keyspace.memory_bytes()
+
+
+def _delete_some(context: Context, move: int, slots: SlotRanges) -> bool:
+    """Delete some of the keys that a move has left behind. Returns whether more may be left."""
+    with _accounted(context, move):
+        return context.keyspace.delete_slots(slots, CLEARED_KEYS) >= CLEARED_KEYS
+
+
 @_word(
     "REDRAFT SEAL", 5, traits="urgent",
     summary="Take slots from this shard: <move> <slots> <all slots that it began with>",
@@ -78,6 +103,7 @@ def _known(context: Context) -> Ownership:
 def seal(context: Context, argv: list[bytes]) -> Reply:
     slots = unpack_slots(argv[3])
     context.keyspace.ownership = _owned(context, argv[4]).seal(parse.positive(argv[2]), slots)
+    context.keyspace.migrations.open(parse.positive(argv[2]))
     _send_on(context, in_ranges(slots))
     return OK
 
@@ -115,10 +141,11 @@ def receive(context: Context, argv: list[bytes]) -> Reply:
         return OWNED
     received = ownership.receive(move, attempt, slots)
     context.keyspace.brought_bytes = 0
-    if context.keyspace.delete_slots(slots, CLEARED_KEYS) >= CLEARED_KEYS:  # of an earlier attempt
+    if _delete_some(context, move, slots):  # of an earlier attempt
         context.keyspace.ownership = ownership.decline(move, attempt - 1, slots)
         return MORE
     context.keyspace.ownership = received
+    context.keyspace.migrations.open(move)
     return context.now_ms
 
 
@@ -140,7 +167,8 @@ def take_generations(context: Context, argv: list[bytes]) -> Reply:
 def bring(context: Context, argv: list[bytes]) -> Reply:
     move, attempt, number = map(parse.positive, argv[2:5])
     context.keyspace.ownership = _known(context).bring(move, attempt, number)
-    _take(context, argv[6:], parse.integer(argv[5]))
+    with _accounted(context, move):
+        _take(context, argv[6:], parse.integer(argv[5]))
     return context.now_ms
 
 
@@ -153,11 +181,12 @@ def bring_bulk(context: Context, argv: list[bytes]) -> Reply:
     if not any(argv[7:]):  # the argument is empty after a miss, and `redraft repair` leaves it out
         return MISSED
     brought = context.keyspace.at_hand.take(argv[6], argv[7])
-    if brought.strings:
-        database = _database(context, brought.database)
-        database.bring_strings(brought.string_keys, brought.strings)
-        _note_new(context, database, brought.string_keys)
-    _take_records(context, [brought.database] * len(brought.keys), brought.keys, brought.records, int(argv[5]))
+    with _accounted(context, parse.positive(argv[2])):
+        if brought.strings:
+            database = _database(context, brought.database)
+            database.bring_strings(brought.string_keys, brought.strings)
+            _note_new(context, database, brought.string_keys)
+        _take_records(context, [brought.database] * len(brought.keys), brought.keys, brought.records, int(argv[5]))
     if len(brought.keys) > 1:  # a portion of a large value comes alone, and its key may be gone
         _database(context, brought.database).dirty_by_slot(brought.keys)
     context.keyspace.brought_bytes += len(argv[7])
@@ -173,6 +202,16 @@ def own(context: Context, argv: list[bytes]) -> Reply:
     bring(context, [*argv[:6], *argv[7:]])
     context.keyspace.library.merge(library.decode(argv[6]))
     context.keyspace.ownership = _known(context).own(parse.positive(argv[2]))
+    return OK
+
+
+@_word("REDRAFT USAGE", 4, level=USAGE_HISTORY, summary="The LRU or LFU history of migrated keys: <move> <history>")
+def usage(context: Context, argv: list[bytes]) -> Reply:
+    incoming, history = _known(context).coming.get(parse.positive(argv[2])), decode_history(argv[3])
+    database = context.keyspace.maybe_database(history.database)
+    if context.uses is not None and database is not None:
+        # Once this shard owns the keys, its own clients may have used them since.
+        context.uses.restore(database, history, replaces=incoming is not None and not incoming.is_owned)
     return OK
 
 
@@ -252,7 +291,7 @@ def clear(context: Context, argv: list[bytes]) -> Reply:
     if ownership is None:
         return OK
     context.keyspace.ownership = ownership = ownership.end(move)
-    if context.keyspace.delete_slots(ownership.left_by(move), CLEARED_KEYS) >= CLEARED_KEYS:
+    if _delete_some(context, move, ownership.left_by(move)):
         return MORE
     context.keyspace.ownership = ownership.forget(move)
     return OK

@@ -34,6 +34,7 @@ from redraft.keyspace.graveyard import Graveyard
 from redraft.keyspace.image_keys import in_image, prefix_of
 from redraft.keyspace.key_places import CRC_BITS
 from redraft.keyspace.library import Library, LibrarySnapshot
+from redraft.keyspace.migration_ledger import MigrationLedger
 from redraft.keyspace.ownership import Ownership
 from redraft.keyspace.sizes import COUNTED_AT_ONCE
 from redraft.keyspace.slot_counts import COUNTED_KEYS
@@ -102,8 +103,8 @@ class Keyspace:
 
     __slots__ = (
         "_abandoned", "_next_generation", "_on_change", "at_hand", "brought_bytes", "databases", "generations",
-        "graveyard", "has_slots", "library", "limit", "observers", "ownership", "receipts", "thresholds", "trial",
-        "waiters",
+        "graveyard", "has_slots", "library", "limit", "migrations", "observers", "ownership", "receipts", "thresholds",
+        "trial", "waiters",
     )  # fmt: skip
 
     def __init__(self, database_count: int = FIRST_LIMIT) -> None:
@@ -132,6 +133,7 @@ class Keyspace:
         """Keys that the log is about to bring, and that this node has in another shard. This is not replicated."""
         self.brought_bytes = 0
         """Bytes that a move which is not over has brought since the last flush began. They make no flush due."""
+        self.migrations = MigrationLedger()
         self.waiters = Waiters()
         self.observers: list[Observer] = []
         """Who is called before each change (see `observe`)."""

@@ -23,6 +23,8 @@ from collections import Counter
 from collections.abc import Collection, Iterable
 from random import Random
 
+import msgspec
+
 from redraft.keyspace.database import HASH_SHIFT, SEGMENT_MASK, SEGMENTS, Database
 
 MINUTE_MS = 60_000
@@ -35,6 +37,20 @@ SPARE_KEYS = 1000
 """The row is swept when it has this many keys, and a quarter, more than the database."""
 MOST_READ_KEYS = 10_000
 """About so many keys of a database are reported to the leader at once; the rest is left out."""
+
+
+class UsageHistory(msgspec.Struct, frozen=True, array_like=True):
+    """The usage of some keys, in a form that does not depend on a node's clock."""
+
+    database: int
+    is_frequency: bool
+    keys: list[bytes]
+    values: list[int]
+    """The LFU counter of each key, or its idle time in milliseconds."""
+
+
+encode_history = msgspec.msgpack.Encoder().encode
+decode_history = msgspec.msgpack.Decoder(UsageHistory).decode
 
 
 class Frequency:
@@ -66,7 +82,7 @@ class Frequency:
 class Uses:
     """Records when, or how often, the keys of one database were used."""
 
-    __slots__ = ("_frequency", "_marks", "_swept", "_unmarked", "database", "row")
+    __slots__ = ("_frequency", "_marks", "_swept", "_unmarked", "database", "recently_used", "row")
 
     def __init__(self, database: Database, frequency: Frequency | None) -> None:
         """With a `frequency`, count the uses of each key (LFU); without one, record the time of its last use (LRU)."""
@@ -78,10 +94,15 @@ class Uses:
         self._unmarked = list(range(SEGMENTS)) if database.size else []
         """Segments whose keys were there before, and have no marks yet."""
         self._swept = 0
+        self.recently_used: dict[bytes, None] | None = None
+        """Collects the keys that are used, while a migration needs to know them."""
 
     def note(self, keys: Iterable[bytes], now_ms: int) -> None:
         """Keys were used by a command that is executed: those that are there now were looked at, changed or made."""
         held, marks, row, frequency = self.database.segments, self._marks, self.row, self._frequency
+        if self.recently_used is not None:
+            keys = list(keys)
+            self.recently_used.update({key: None for key in keys if self.database.peek(key) is not None})
         for key in keys:
             number = hash(key) >> HASH_SHIFT & SEGMENT_MASK
             segment = marks[number]
@@ -100,6 +121,13 @@ class Uses:
                 segment[key] = frequency.used(mark, now_ms)
         if len(row) > self.database.size * 5 // 4 + SPARE_KEYS:
             self._sweep(SPARE_KEYS)
+
+    def set_order(self, key: bytes, order: int, now_ms: int) -> None:
+        """Give an existing key the rank that `order` returned elsewhere."""
+        segment = self._marks[hash(key) >> HASH_SHIFT & SEGMENT_MASK]
+        if key not in segment:
+            self.row.append(key)
+        segment[key] = order if self._frequency is None else now_ms // MINUTE_MS << 8 | order
 
     def order(self, key: bytes, now_ms: int) -> int:
         """A key's rank for eviction: the lowest is evicted first. A key without a recorded use counts as new."""
@@ -214,6 +242,27 @@ class KeyspaceUses:
         if len(self._of) > len(databases):
             kept = {database.generation for database in databases}
             self._of = {generation: uses for generation, uses in self._of.items() if generation in kept}
+
+    def history(self, number: int, database: Database, keys: list[bytes]) -> UsageHistory:
+        """Export the usage of some keys."""
+        orders, is_frequency = self.of(database).orders(keys, self.now_ms), self.frequency is not None
+        values = orders if is_frequency else [self.now_ms - order for order in orders]
+        return UsageHistory(number, is_frequency, keys, values)
+
+    def restore(self, database: Database, history: UsageHistory, *, replaces: bool) -> None:
+        """Import usage that was recorded under the same kind of policy. Unless it `replaces`, ranks only rise."""
+        if history.is_frequency != (self.frequency is not None):
+            return
+        uses, now_ms = self.of(database), self.now_ms
+        for key, value in zip(history.keys, history.values, strict=True):
+            order = value if history.is_frequency else now_ms - value
+            if database.peek(key) is not None and (replaces or order > uses.order(key, now_ms)):
+                uses.set_order(key, order, now_ms)
+
+    def stop_tracking(self) -> None:
+        """Stop collecting `Uses.recently_used`."""
+        for uses in self._of.values():
+            uses.recently_used = None
 
     def idle_s(self, database: Database, key: bytes) -> int:
         """Seconds since a key was used; without a frequency only."""

@@ -37,6 +37,7 @@ from redraft.node.crowd import Crowd
 from redraft.node.desk import Desk
 from redraft.node.disk_watch import DiskWatch
 from redraft.node.door import Door
+from redraft.node.duplicate_keys import DuplicateKeys
 from redraft.node.durability_waits import DurabilityWaits
 from redraft.node.eviction_hold import EvictionHold
 from redraft.node.evictor import Evictor
@@ -79,7 +80,7 @@ from redraft.node.settling import Settling
 from redraft.node.side import FurtherSide, Side, share_config
 from redraft.node.sieve import Sieve
 from redraft.node.slices import Slices
-from redraft.node.slot_map import SlotMap
+from redraft.node.slot_map import SlotMap, place_of
 from redraft.node.splitting import Splitting
 from redraft.node.spread import Spreads
 from redraft.node.stopping import Stopping
@@ -335,7 +336,11 @@ def _add_shard(node: Side, shard: Shard, storage: ShardStorage) -> None:
 
 
 def _add_config(node: Node, config: ConfigGroup) -> None:
+    def find_shard(group: GroupId) -> Shard | None:
+        return node.sides[place_of(group)].shard if place_of(group) < len(node.sides) else None
+
     node.config = config
+    node.duplicates = DuplicateKeys(config.tables, find_shard)
     node.table.allow(config.table.level)
     rafts = {side.shard.group: side.shard.raft for side in node.sides}
     config.raft.on_asked = node.resting.config.stir

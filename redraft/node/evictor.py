@@ -15,6 +15,8 @@ write that is under way may stand before it, and have taken the time to live fro
 So under a `volatile` policy the command leaves such a key alone. (Until all nodes know it, it is `PEXPIREAT key 0 XX`,
 and UNLINK under other policies.)
 
+Duplicates made by a migration do not count against `maxmemory` (`duplicate_keys`), and are not evicted.
+
 Writes are refused only where nothing can be evicted (`node.room`).
 
 Invariant: a key that is leaving is not chosen again.
@@ -37,6 +39,7 @@ from redraft.keyspace.database import Database
 from redraft.keyspace.sizes import content_bytes
 from redraft.keyspace.uses import Frequency, KeyspaceUses
 from redraft.levels import EVICTIONS
+from redraft.node.duplicate_keys import DuplicateKeys
 from redraft.node.eviction_hold import EvictionHold
 from redraft.node.pause import Pause
 from redraft.node.peers import KeyUses, Peers
@@ -45,6 +48,7 @@ from redraft.node.watches import Watches
 from redraft.settings import Settings
 from redraft.shard.batch import Batch
 from redraft.shard.shard import Shard
+from redraft.slots import key_slot
 
 POOL_KEYS = 16
 """How many candidates the pool keeps for the next eviction (EVPOOL_SIZE)."""
@@ -55,6 +59,8 @@ GROWN_NS = 100_000_000
 few times as long as clients may write in a tick, so eviction mostly keeps pace with them."""
 MOST_OVER = 16
 """`GROWN_NS` does not apply while the keys exceed `maxmemory` by more than `maxmemory` divided by this."""
+MAX_SKIPPED_KEYS = 4096
+"""How many duplicates `volatile-ttl` skips in search of a candidate."""
 NEVER_NS = 1 << 62
 
 Place = tuple[int, bytes]
@@ -72,6 +78,7 @@ class Host(Protocol):
     peers: Peers
     room: Room
     eviction_hold: EvictionHold
+    duplicates: DuplicateKeys
     pause: Pause
     watches: Watches
     governs: bool
@@ -175,9 +182,16 @@ class Evictor:
         if over and host.governs and self.evictable_bytes() and not host.pause.in_force:
             written = sum(batch.logged_bytes for batch in host.shard.unapplied())
             written -= sum(each.logged_bytes for each in self._leaving)
+            if self._duplicate_slots():
+                written = 0  # migrating keys need no room; client writes count once they are applied
             self._evict(over + written - self._leaving_bytes(), begins_tick=begins_tick)
         elif over or not host.governs:
             self._over_bytes = None
+
+    def _duplicate_slots(self) -> frozenset[int]:
+        """The slots whose keys are copies of those in another shard of this node."""
+        shard = self._host.shard
+        return shard.keyspace.hidden() if shard.group in self._host.duplicates.bytes_by_shard else frozenset()
 
     def _look_after_leaving(self) -> None:
         if self._leaving and self._leaving[0].batch.applied:
@@ -266,6 +280,8 @@ class Evictor:
             return
         self._draw(count, gone)
         pool, keyspace = self._pool, self._host.shard.keyspace
+        if duplicates := self._duplicate_slots():
+            pool = self._pool = {place: order for place, order in pool.items() if key_slot(place[1]) not in duplicates}
         in_order = sorted(pool.items(), key=itemgetter(1))
         for place, _ in in_order[count + POOL_KEYS :]:
             del pool[place]
@@ -282,8 +298,9 @@ class Evictor:
 
         databases = self._host.shard.keyspace.databases
         parts = [deadlines(number, database) for number, database in databases.items() if database.deadlines]
-        for _, number, key in islice(merge(*parts), len(gone) + CHOSEN_AT_ONCE):
-            if (number, key) not in gone:
+        duplicates = self._duplicate_slots()
+        for _, number, key in islice(merge(*parts), len(gone) + (MAX_SKIPPED_KEYS if duplicates else CHOSEN_AT_ONCE)):
+            if (number, key) not in gone and not (duplicates and key_slot(key) in duplicates):
                 yield number, key
 
     def _draw(self, count: int, gone: set[Place]) -> None:

@@ -12,6 +12,7 @@ part.
 | begin an attempt | destination | RECEIVE |
 | the keys | destination | BULK |
 | what has changed since | destination | BRING |
+| their LRU or LFU history (`usage_transfer`) | destination | USAGE |
 | from here on commands for the slots wait | source | SEAL |
 | the last changes: the slots are the destination's | destination | OWN |
 | the keys can be deleted | source | GIVE |
@@ -45,11 +46,12 @@ from redraft.ids import GroupId
 from redraft.keyspace import bulk, library
 from redraft.keyspace.bulk import MORE_OF_IT, RECEIPTS, Bulk, Recipe
 from redraft.keyspace.ownership import STALE
-from redraft.levels import BULKS, CHECKPOINTS, PORTIONS
+from redraft.levels import BULKS, CHECKPOINTS, PORTIONS, USAGE_HISTORY
 from redraft.node.move_pace import FULL_HASTE, MovePace
 from redraft.node.move_parts import Copy, parts
 from redraft.node.slot_map import SlotMap, place_of
 from redraft.node.talks import FailedError, Said, Side, Steps, expect
+from redraft.node.usage_transfer import UsageTransfer
 from redraft.resp.encoder import encode
 from redraft.slots import in_ranges, key_slot
 
@@ -58,6 +60,7 @@ if TYPE_CHECKING:
     from redraft.cluster.config_group import ConfigGroup
     from redraft.errors import CommandError
     from redraft.keyspace.database import Database
+    from redraft.keyspace.uses import KeyspaceUses
     from redraft.node.abridging import Abridging
     from redraft.node.config_changes import ConfigChanges
     from redraft.node.desk import Desk
@@ -155,6 +158,7 @@ class Carrier:
         self._changed: dict[tuple[bytes, bytes], None] = {}
         """Keys that were changed since they were brought: database and name, in order."""
         progress.changed = self._changed
+        self._usage = UsageTransfer(self._keyspace, self._slots, self._uses_to_send)
         self._copy: Copy | None = None
         self._misses = 0
         """How many bulks in a row have come without their keys (`abridging`)."""
@@ -313,7 +317,10 @@ class Carrier:
             yield from self._copy_all()
             yield from self._follow()
             yield from self._hand_over()
+            yield from self._send_usage(self._usage.outdated())  # last, so that it does not prolong the pause
+            yield None
         finally:
+            self._usage.close()
             keyspace.stop_observing(self)
             keyspace.receipts.on_change = None
 
@@ -334,12 +341,14 @@ class Carrier:
         for recipe, found in copy:
             progress.percent = copy.percent()
             yield self._bulk(recipe, found) if self._node.config.table.level >= BULKS else self._bring(found.words())
+            yield from self._send_usage(self._usage.of_keys(found.database, found.all_keys()))
         self._copy = None
         yield None  # what was missed counts as changed
 
     def _follow(self) -> Steps:
         """Bring what has changed, until little is left."""
         self.progress.phase, self.progress.percent = "follows", 100
+        yield from self._send_usage(self._usage.outdated())
         before = FOR_GOOD
         for _ in range(MOST_ROUNDS):
             if len(self._changed) <= FEWEST_CHANGES or before // 2 < len(self._changed) <= FEW_CHANGES:
@@ -351,6 +360,8 @@ class Carrier:
             before = len(self._changed)
             for part in self._parts(self._take_changes()):
                 yield self._bring(part)
+            if before > FEW_CHANGES:  # the last rounds must stay short
+                yield from self._send_usage(self._usage.outdated())
         self.progress.haste = FULL_HASTE
         yield None
 
@@ -415,6 +426,15 @@ class Carrier:
         count = 0 if found.database.endswith(MORE_OF_IT) else len(keys)
         return self._said_with(b"BULK", count, len(data), origin, data)._replace(hears=hear)
 
+    def _uses_to_send(self) -> KeyspaceUses | None:
+        is_needed = self._node.settings.maxmemory_policy.endswith(("-lru", "-lfu"))
+        return self._side.shard.executor.uses if is_needed and self._node.config.table.level >= USAGE_HISTORY else None
+
+    def _send_usage(self, histories: Iterable[bytes]) -> Steps:
+        """Send usage history without waiting for the answers. Losing it does not fail the move."""
+        for history in histories:
+            yield self._to(b"USAGE", history)._replace(hears=lambda _: None)
+
     def _may_be_abridged(self) -> bool:
         """Whether some node holds both shards, and it is of use to say where keys come from."""
         source, to = (self._node.config.table.shards[group].replicas for group in (self._move.source, self._move.to))
@@ -468,6 +488,7 @@ class Carrier:
     def _take_changes(self) -> list[tuple[bytes, bytes]]:
         changed = [*self._changed]
         self._changed.clear()
+        self._usage.invalidate(changed)
         return changed
 
     def _take_due(self) -> Iterator[tuple[bytes, bytes]]:

@@ -28,6 +28,7 @@ from redraft.node.crowd import Crowd
 from redraft.node.desk import Desk
 from redraft.node.disk_watch import DiskWatch
 from redraft.node.door import Door
+from redraft.node.duplicate_keys import DuplicateKeys
 from redraft.node.durability_waits import DurabilityWaits
 from redraft.node.eviction_hold import EvictionHold
 from redraft.node.evictor import Evictor
@@ -149,6 +150,7 @@ class Parts:
     crowd: Crowd
     disk_watch: DiskWatch
     door: Door
+    duplicates: DuplicateKeys
     forwarding: Forwarding
     guests: Guests
     incoming: Incoming

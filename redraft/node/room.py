@@ -25,6 +25,8 @@ from collections.abc import Sequence
 from typing import NamedTuple, Protocol
 
 from redraft.commands import errors
+from redraft.node.duplicate_keys import DuplicateKeys
+from redraft.node.slot_map import place_of
 from redraft.settings import Settings
 from redraft.shard.shard import Shard
 
@@ -60,6 +62,7 @@ class Side(Protocol):
 class Host(Protocol):
     """What this module needs from the node."""
 
+    duplicates: DuplicateKeys
     settings: Settings
     shard: Shard
     governs: bool
@@ -98,6 +101,8 @@ class Room:
         limit = host.settings.maxmemory
         self._seen = None
         if limit:
+            for group in host.duplicates.refresh():
+                host.sides[place_of(group)].room._seen = None
             evictable = self.seen().evictable_bytes
         if not limit or not host.governs:
             self.left_bytes, self.over_bytes, self.is_over = ANY_BYTES, 0, False
@@ -131,7 +136,11 @@ class Room:
         if self._seen is None:
             keyspace = self._host.shard.keyspace
             keys = sum(map(len, keyspace.databases.values()))
-            self._seen = Seen(keyspace.memory_bytes(), self._host.evictable_bytes(), keys)
+            held, evictable = keyspace.memory_bytes(), self._host.evictable_bytes()
+            if held and (surplus := self._host.duplicates.bytes_by_shard.get(self._host.shard.group)):
+                counted = max(0, held - surplus)
+                held, evictable, keys = counted, evictable * counted // held, keys * counted // held
+            self._seen = Seen(held, evictable, keys)
         return self._seen
 
     def used_bytes(self) -> tuple[int, int]:
@@ -150,7 +159,9 @@ class Room:
         host, limit = self._host, self._host.settings.maxmemory
         if self.lacks_disk:
             return False
-        return not limit or host.evictable_bytes() > 0 or self.used_bytes()[0] < limit - limit // RESERVE
+        if not limit or self.used_bytes()[0] < limit - limit // RESERVE:
+            return True
+        return host.evictable_bytes() > 0 or any(side.room.seen().evictable_bytes for side in host.sides)
 
     @property
     def refusal(self) -> str:

@@ -32,7 +32,7 @@ SHARED = (
     "integrity", "limits", "log_retention", "started_ns", "statistics", "steady_ms", "table", "turns", "wall_clocks",
 )  # fmt: skip
 """The attributes that a side shares with its node from the beginning."""
-SHARED_LATER = ("changes", "config", "eviction_hold", "liveness", "pace", "stopping")
+SHARED_LATER = ("changes", "config", "duplicates", "eviction_hold", "liveness", "pace", "stopping")
 """The attributes that it shares once the config group exists."""
 
 

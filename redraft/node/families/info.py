@@ -199,7 +199,7 @@ def memory(node: Side) -> Lines:
         "rss_overhead_bytes": 0,
         "mem_fragmentation_ratio": f"{rss / (used or 1):.2f}",
         "mem_fragmentation_bytes": rss - used,
-        "mem_not_counted_for_evict": used - of_keys,
+        "mem_not_counted_for_evict": used - of_keys + node.duplicates.total_bytes(),
         **_none("mem_replication_backlog mem_total_replication_buffers mem_clients_slaves"),
         "mem_clients_normal": of_clients,
         "mem_cluster_links": 0,
