@@ -93,7 +93,10 @@ def _measure(context: Context) -> int:
 def _delete_some(context: Context, move: int, slots: SlotRanges) -> bool:
     """Delete some of the keys that a move has left behind. Returns whether more may be left."""
     with _accounted(context, move):
-        return context.keyspace.delete_slots(slots, CLEARED_KEYS) >= CLEARED_KEYS
+        deleted = context.keyspace.delete_slots(slots, CLEARED_KEYS)
+        for database in context.keyspace.parts() if deleted else ():
+            database.compact()
+    return deleted >= CLEARED_KEYS
 
 
 @_word(

@@ -37,7 +37,7 @@ from typing import Protocol
 from sortedcontainers import SortedList
 
 from redraft.ids import SLOT_COUNT
-from redraft.keyspace.footprint import Footprint, is_sparse
+from redraft.keyspace.footprint import Footprint, is_oversized, is_sparse
 from redraft.keyspace.graveyard import Graveyard
 from redraft.keyspace.key_order import RUN_KEYS, KeyOrder, sorted_in_slices
 from redraft.keyspace.key_places import CRC_BITS, KeyPlaces
@@ -523,6 +523,19 @@ class Database:
                     self.segments[number] = dict(segment)
                     copied += len(segment)
         if len(self.deadlines) < COPIED_KEYS and is_sparse(self.deadlines):
+            self.deadlines = dict(self.deadlines)
+
+    def compact(self) -> None:
+        """A stricter `shrink`, for keys that have migrated: their dict entries would otherwise count against
+        `maxmemory` in both shards. Each copy at least halves a dict, so the cost is amortized over the deletions."""
+        copied = 0
+        for number, segment in enumerate(self.segments):
+            if copied < COPIED_KEYS and is_oversized(segment):
+                self.segments[number] = dict(segment)
+                copied += len(segment)
+        if copied:
+            self.footprint.shrink()
+        if is_oversized(self.deadlines):
             self.deadlines = dict(self.deadlines)
 
     def load(self, items: Iterable[tuple[bytes, AnyValue, int | None]], *, by_slot: bool = False) -> None:

@@ -34,6 +34,8 @@ from redraft.values.value import AnyValue
 
 SPARSE_BYTES = 120
 """A dict that takes more bytes than this per key still has the room of keys that are gone."""
+GROWN_BYTES = 61
+"""The most bytes per key that a dict takes if no key was deleted from it."""
 SPARSE_KEYS = 64
 TABLES_STEADY = 1024
 """While the number of keys has changed by less than one part in so many, their dicts are taken to be as large."""
@@ -159,6 +161,11 @@ class Footprint:
 def is_sparse(held: dict[bytes, Any]) -> bool:
     """Whether a dictionary takes far more room than its keys need."""
     return sys.getsizeof(held) > SPARSE_BYTES * (len(held) + SPARSE_KEYS)
+
+
+def is_oversized(held: dict[bytes, Any]) -> bool:
+    """Whether a copy of a dictionary would be smaller."""
+    return sys.getsizeof(held) > GROWN_BYTES * (len(held) + 6)
 
 
 def _as_counted(value: AnyValue) -> int:

@@ -120,7 +120,7 @@ def test_every_key_lies_within_the_fewest_arguments_and_is_told_with_its_use(dec
 INTERNAL = (
     "reap", "evict", "databases", "thresholds", "waiter", "unblock", "script", "forget", "functions", "unload",
     "receipt", "seal", "unseal", "give", "receive", "bulk", "bring", "own", "decline", "clear", "settle",
-    "generations",
+    "generations", "usage",
 )  # fmt: skip
 
 

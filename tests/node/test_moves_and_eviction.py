@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from typing import Any
 
@@ -131,3 +132,16 @@ def test_a_replica_that_missed_the_start_evicts_nothing(fleet: Fleet, monkeypatc
     fill(fleet)
     move_with(fleet, monkeypatch, forget)
     assert ask(fleet, "DBSIZE") == [len(KEYS)]
+
+
+def test_the_source_releases_the_dict_entries_of_moved_keys(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.undo()
+    staying, leaving = sorted(MOVED[:2], key=lambda key: key_slot(key.encode()))
+    source = fleet[2].node.sides[1].shard.keyspace
+    ask(fleet, "MSET " + " ".join(f"{{{staying}}}{number} v" for number in range(1100)))
+    fleet.pass_time(2 * RAFT_TICK_MS)
+    before = sum(map(sys.getsizeof, source.databases[0].segments))
+    ask(fleet, "MSET " + " ".join(f"{{{leaving}}}{number} v" for number in range(2500)))
+    ask(fleet, f"REDRAFT MOVE {key_slot(leaving.encode())}-8191 1")
+    finish(fleet)
+    assert sum(map(sys.getsizeof, source.databases[0].segments)) < 2 * before
