@@ -60,7 +60,8 @@ def run(words: list[str]) -> int:
     parser.add_argument(
         "--at", type=parse_time, default=None, metavar="TIME",
         help="as of this time: '2026-11-29 12:00:00' (UTC), 2026-11-29T13:00:00+01:00, or Unix seconds or milliseconds;"
-        " by default the latest that `redraft backup list` shows",
+        " by default the latest that `redraft backup list` shows. Times between backups need archive-log or"
+        " `redraft backup --follow`",
     )  # fmt: skip
     parser.add_argument(
         "--partial", action="store_true", help="if the archive is incomplete, restore as much of each shard as there is"
