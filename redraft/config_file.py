@@ -159,7 +159,7 @@ def parse_text(text: str, name: str, deep: int = 0, *, quoting: bool = True) -> 
         if words is None:
             raise UserError(f"redraft: {place}: Unbalanced quotes in configuration line")
         if words[0].lower() != "include":
-            yield Line(words[0].lower(), tuple(words[1:]), place)
+            yield Line(words[0].lower(), tuple(map(_for_locale, words[1:])), place)
             continue
         if len(words) != 2 or deep >= MAX_INCLUDES_DEEP:
             raise UserError(
@@ -167,6 +167,15 @@ def parse_text(text: str, name: str, deep: int = 0, *, quoting: bool = True) -> 
             )
         for path in sorted(glob.glob(words[1])) if glob.has_magic(words[1]) else [words[1]]:
             yield from parse_text(read_text(path), path, deep + 1)
+
+
+def _for_locale(word: str) -> str:
+    """A password or path that the locale cannot encode keeps the bytes that it has in the file."""
+    try:
+        os.fsencode(word)
+    except UnicodeEncodeError:
+        return os.fsdecode(word.encode(ENCODING, "surrogateescape"))
+    return word
 
 
 def option_of(raw: str) -> str:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -48,6 +51,13 @@ def test_errors_do_not_reveal_passwords(tmp_path: Path, line: str) -> None:
     with pytest.raises(UserError) as in_arguments:
         Settings.from_command_line(f"--{line}".split(" "))
     assert "hunter2" not in f"{in_file.value} {in_arguments.value}"
+
+
+def test_a_password_keeps_its_bytes_in_an_ascii_locale() -> None:
+    code = "from redraft.settings import Settings; print(Settings.from_command_line(['-']).requirepass.hex())"
+    env = {**os.environ, "LC_ALL": "C", "PYTHONUTF8": "0"}
+    output = subprocess.check_output([sys.executable, "-c", code], input="requirepass ü".encode(), env=env)
+    assert output == b"c3bc\n"
 
 
 def test_options_of_newer_redis_and_valkey_load(tmp_path: Path) -> None:
