@@ -370,8 +370,7 @@ _LIVE = (
          "noeviction",
          "What goes when maxmemory is reached: nothing (writes are refused), or keys by recency (lru), frequency "
          "(lfu), chance or nearest expiry (ttl), among all keys or only those that expire (volatile). After an "
-         "upgrade from a version that never evicted, it takes effect only once it is set with CONFIG SET.",
-         volatile=True),
+         "upgrade from a version that never evicted, it takes effect only once it is set with CONFIG SET."),
     _row(MEMORY, "memory-capacity", _SIZE, "0",
          "Memory that this process can use; the limits on large writes and replies follow from it. 0 detects it from "
          "the machine and the cgroup. Set it when the node shares these with other programs."),

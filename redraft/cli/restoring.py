@@ -22,7 +22,7 @@ from redraft.cli.backup.plan import plan_restore
 from redraft.cli.backup.records import ConfigLog, ShardCopy, time_of
 from redraft.cli.backup.store import Store, file_key, opened
 from redraft.cli.backup.times import parse_time
-from redraft.cli.client import Reacher, add_access_options, tls_of
+from redraft.cli.client import NodeAddresses, Reacher, add_access_options, tls_of
 from redraft.cli.offline import moment
 from redraft.cli.parser import Parser
 from redraft.cli.progress import ProgressLine
@@ -68,7 +68,7 @@ def run(words: list[str]) -> int:
     )
     where = parser.add_mutually_exclusive_group(required=True)
     where.add_argument("--dir", metavar="NEW", help="the new node's data directory")
-    where.add_argument("--into", metavar="HOST[:PORT]", help="any node of a cluster that runs")
+    where.add_argument("--into", action=NodeAddresses, metavar="HOST[:PORT]", help="any node of a cluster that runs")
     parser.add_argument("--dry-run", action="store_true", help="only tell what would be made or brought")
     into = parser.add_argument_group("into a cluster that runs")
     add_access_options(into)

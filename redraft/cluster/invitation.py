@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from typing import NamedTuple
 
-from redraft.addresses import split_address
+from redraft.addresses import redact, split_address
 from redraft.commands import parse
 from redraft.errors import CommandError
 from redraft.ids import MOST_SHARDS, NodeId
@@ -47,7 +47,8 @@ def read_members(text: str) -> dict[NodeId, str]:
         except ValueError:
             equals = ""
         if not (equals and number.isascii() and number.isdecimal() and int(number)):
-            raise ValueError(f"'{word}' is not ID=HOST:PORT")
+            shown = word if redact(text) == text else redact(text)  # A password may contain commas.
+            raise ValueError(f"'{shown}' is not ID=HOST:PORT")
         if NodeId(int(number)) in members:
             raise ValueError(f"the node {number} is there twice")
         if address in members.values():

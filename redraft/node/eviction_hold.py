@@ -38,7 +38,7 @@ class EvictionHold:
         """Whether this node must not evict."""
         self.warning = ""
         """What the operator has to do; empty unless the hold overrides this node's settings."""
-        settings.on_change("maxmemory-policy", self._on_policy_set)
+        settings.on_change("maxmemory-policy", self.refresh)
         settings.on_change("maxmemory", self.refresh)
 
     def refresh(self) -> None:
@@ -67,7 +67,8 @@ class EvictionHold:
             f" maxmemory are refused; to enable it, run CONFIG SET maxmemory-policy {policy}"
         )
 
-    def _on_policy_set(self) -> None:
+    def on_policy_set(self) -> None:
+        """A CONFIG SET of `maxmemory-policy` has succeeded, even if the value is unchanged."""
         # Choosing noeviction here must not enable the policies of other nodes.
         self._is_confirmed = self._settings.maxmemory_policy != "noeviction"
         self.refresh()

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from redraft.cli.client import pairs
 from redraft.ids import NodeId
 from redraft.levels import EVICTION_HOLD, FIRST, NEWEST
+from redraft.option_kinds import OptionError
 from support.fleet import Fleet, say
 from support.world import World
 
@@ -75,6 +77,13 @@ def test_keys_survive_a_rolling_upgrade_until_the_policy_is_set(fleet: Fleet, ca
     assert 0 < keys_under_leader(fleet, 2) <= KEYS // 2
     restart(fleet, 2)
     assert warning(fleet, 2) == ""
+
+
+def test_a_config_set_that_is_rolled_back_confirms_nothing(fleet: Fleet) -> None:
+    restart(fleet, 2)
+    fleet[2].settings.on_change("maxclients", Mock(side_effect=OptionError("too many")))
+    assert "too many" in str(ask(fleet, 2, "CONFIG SET maxmemory-policy volatile-ttl maxclients 5"))
+    assert keys_under_leader(fleet, 2) == KEYS
 
 
 def test_a_policy_set_during_the_upgrade_is_replicated_after_it(fleet: Fleet) -> None:

@@ -14,10 +14,10 @@ from redraft.errors import CommandError
 from redraft.node.session import NO_REPLY, Blocked
 from redraft.node.session_context import SessionContext
 from redraft.node.shared_config import ConfigRequest, RewriteConfig, SetConfig
+from redraft.node.side import Side
 from redraft.option_kinds import Secret
 from redraft.options import BY_NAME
 from redraft.resp.reply import OK, Map
-from redraft.settings import Settings
 
 log = logging.getLogger("redraft.node")
 
@@ -69,7 +69,7 @@ def _execute(context: SessionContext, request: ConfigRequest) -> Any:
     node, session = context.node.whole, context.session
     settings, shared = node.settings, node.shared_config
     if shared is not None and not context.in_transaction:
-        shared.submit(request, lambda error: node.desk.unblock(session, error or _succeeded(settings, request)))
+        shared.submit(request, lambda error: node.desk.unblock(session, error or _succeeded(node, request)))
         node.desk.block(session, Blocked("config"))
         return NO_REPLY
     if shared is not None:
@@ -78,14 +78,16 @@ def _execute(context: SessionContext, request: ConfigRequest) -> Any:
         settings.set_many(request.pairs)
     else:
         settings.rewrite()
-    return _succeeded(settings, request)
+    return _succeeded(node, request)
 
 
-def _succeeded(settings: Settings, request: ConfigRequest) -> Any:
-    """Warn about options that were set and have no effect; return the reply."""
+def _succeeded(node: Side, request: ConfigRequest) -> Any:
+    """Act on a request that can no longer be rolled back; return the reply."""
     if isinstance(request, SetConfig):
         named = {name.decode("latin-1").lower() for name, _ in request.pairs}
-        for name, reason in settings.ignored():
+        if "maxmemory-policy" in named:
+            node.eviction_hold.on_policy_set()
+        for name, reason in node.settings.ignored():
             if name in named:
                 log.warning("%s has no effect: %s", name, reason)
     return OK
