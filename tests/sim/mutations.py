@@ -282,8 +282,8 @@ MUTATIONS = (
         ("keyspace/trial.py", "if value is copy:", "if False:"),
     )),
     Mutation("scripts-draw-anew", "what a script took by chance on trial is not what it takes in earnest", (
-        ("shard/trial.py", "executor.begin(entry.EntryHeader(time_ms, seed))",
-         "executor.begin(entry.EntryHeader(time_ms, seed + 1))"),
+        ("shard/trial.py", "entry.EntryHeader(time_ms, seed)",
+         "entry.EntryHeader(time_ms, seed + 1)"),
     )),
     Mutation("blind-writes-unseen", "a script does not see what an earlier one of its batch has set", (
         ("shard/trial.py", "        for effect in self._blind:\n", "        for effect in self._blind[:0]:\n"),
