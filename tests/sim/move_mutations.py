@@ -30,8 +30,8 @@ OF_MOVES = (
         ("node/slot_map.py", "            if side.shard.closed:\n", "            if False:\n"),
     ), shards=3, only="move"),
     Mutation("keys-left-behind", "the keys of a move that is over are not deleted", (
-        ("commands/slot_moves.py", "if context.keyspace.delete_slots(ownership.left_by(move), CLEARED_KEYS)",
-         "if context.keyspace.delete_slots((), CLEARED_KEYS)"),
+        ("commands/slot_moves.py", "context.keyspace.delete_slots(slots, CLEARED_KEYS)",
+         "context.keyspace.delete_slots((), CLEARED_KEYS)"),
     ), shards=3, only="move"),
     Mutation("waits-left-behind", "who waits for a key of slots that are taken away goes on waiting there", (
         ("commands/slot_moves.py", "if any(key_slot(key) in gone for key in waiter.keys):", "if False:"),
