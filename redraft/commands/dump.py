@@ -17,9 +17,11 @@ from redraft.commands.dump_contents import content_of, value_of
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.integers import INT64_MAX
+from redraft.keyspace.sizes import value_bytes
 from redraft.levels import ASKING
 from redraft.rdb import payload
 from redraft.rdb.errors import PayloadError, SealError
+from redraft.resp.budget import TOO_LARGE
 from redraft.resp.reply import OK
 
 _WRONG_SEAL = "ERR DUMP payload version or checksum are wrong"
@@ -28,6 +30,8 @@ _INVALID_TTL = "ERR Invalid TTL value, must be >= 0"
 _INVALID_IDLETIME = "ERR Invalid IDLETIME value, must be >= 0"
 _INVALID_FREQ = "ERR Invalid FREQ value, must be >= 0 and <= 255"
 FREQ_MAX = 255
+COLLECTION_OVERHEAD = 4
+"""A collection typically takes this many times the bytes of its payload in memory."""
 
 
 @command(
@@ -37,7 +41,12 @@ FREQ_MAX = 255
 )  # fmt: skip
 def dump(context: Context, argv: list[bytes]) -> Any:
     value = context.get(argv[1])
-    return None if value is None else payload.dump(content_of(value))
+    if value is None:
+        return None
+    size = len(value) if isinstance(value, (bytes, bytearray)) else value_bytes(value) // COLLECTION_OVERHEAD
+    if context.replies.exceeds_limit(size):
+        raise CommandError(TOO_LARGE)
+    return payload.dump(content_of(value))
 
 
 _restores = partial(

@@ -11,7 +11,7 @@ from itertools import chain
 from typing import Any
 
 from redraft.errors import CommandError
-from redraft.resp.reply import Encoded, Pairs, Status, Verbatim
+from redraft.resp.reply import Encoded, Map, Pairs, Status, Verbatim
 
 UNLIMITED = 1 << 62
 ELEMENT_BYTES = 16
@@ -30,8 +30,8 @@ TOO_LARGE_AFTER_WRITE = "ERR the command was executed, but its reply does not fi
 def reply_bytes(reply: Any, *, is_regular: bool = True) -> int:
     """Estimate the encoded size of a reply.
 
-    `is_regular` promises that a long array which begins and ends with a string holds no arrays. That is true of all
-    replies except those that scripts build.
+    `is_regular` promises that a long array which begins and ends with a string holds no arrays. Only scripts can
+    build replies that break this with large arrays.
 
     >>> reply_bytes([b"abc", None, [b"de"]]) - 4 * ELEMENT_BYTES
     5
@@ -42,7 +42,7 @@ def reply_bytes(reply: Any, *, is_regular: bool = True) -> int:
         if isinstance(reply, (Status, Verbatim, CommandError)):
             return len(reply.text)
         return len(reply.resp2) if type(reply) is Encoded else 0
-    if type(reply) is Pairs:
+    if type(reply) is Pairs or type(reply) is Map:
         reply = list(chain.from_iterable(reply))
     size = ELEMENT_BYTES * len(reply)
     if is_regular and len(reply) > 8 and type(reply[0]) is type(reply[-1]) is bytes:

@@ -13,16 +13,19 @@ from redraft.server import cgroups
 PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 RUNTIME_BYTES = 64 << 20
 """What the interpreter and the storage engine use without any keys."""
+SHARES_VARIABLE = "_REDRAFT_MEMORY_SHARES"
+"""A supervisor tells its children in this environment variable how many of them share the machine."""
 
 
 def machine_bytes(root: Path = Path("/")) -> int:
-    """Physical memory, or the lowest limit of the process's cgroup (v1 or v2) and its ancestors, less the runtime."""
+    """This process's share of physical memory, or of the lowest limit of its cgroup (v1 or v2) and that one's
+    ancestors, less the runtime."""
     limits = [os.sysconf("SC_PHYS_PAGES") * PAGE_BYTES]
     for directory in cgroups.directories("memory", root):
         for file in ("memory.max", "memory.limit_in_bytes"):
             with suppress(OSError, ValueError):  # not mounted here, or "max"
                 limits.append(int((directory / file).read_text()))
-    return max(RUNTIME_BYTES, min(limits) - RUNTIME_BYTES)
+    return max(RUNTIME_BYTES, min(limits) // int(os.environ.get(SHARES_VARIABLE, "1")) - RUNTIME_BYTES)
 
 
 def address_space_bytes() -> int:

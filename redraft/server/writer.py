@@ -113,7 +113,10 @@ class Writer:
         self._unchecked_bytes = 0
         self._backlogged = {each for each in self._backlogged if not each.closed and each.transport.unsent}
         connections = sorted((each.transport for each in self._backlogged), key=lambda each: each.unsent_bytes)
-        excess = sum([each.unsent_bytes for each in connections]) - 2 * self._node.limits.replies.limit_bytes()
+        limit = 2 * self._node.limits.replies.limit_bytes()
+        if connections and len(connections[-1].unsent) == 1 and connections[-1].unsent_bytes > limit:
+            connections.pop()  # only a reply that is exempt from the limit is this large, such as that of a pop
+        excess = sum([each.unsent_bytes for each in connections]) - limit
         while excess > 0:
             largest = connections.pop()
             excess -= largest.unsent_bytes

@@ -5,13 +5,14 @@ from __future__ import annotations
 import tracemalloc
 from collections.abc import Iterator
 from contextlib import contextmanager
+from random import Random
 
 import pytest
 
 from redraft.commands.all import TABLE
 from redraft.commands.errors import OUT_OF_MEMORY
 from redraft.commands.traits import WALKS_VALUES
-from redraft.node.write_quota import NO_MEMORY
+from redraft.node.write_quota import NO_MEMORY, WriteQuota
 from redraft.rdb import payload
 from redraft.resp import budget
 from support.fleet import Fleet, say
@@ -217,6 +218,38 @@ def test_one_client_does_not_use_up_the_replies_of_another(world: World, client:
     other.send(b"GET k\r\n")
     world.settle()
     assert other.replies() == [VALUE]
+
+
+def test_dump_is_refused_before_it_copies_the_value(client: Client) -> None:
+    client("SET", "k", VALUE * 9)
+    with allocating_less_than(MB):
+        assert client("DUMP k") == TOO_LARGE
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_metered_writes_behave_like_ordinary_ones(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    forms = [
+        "SETBIT {} 99 1", "COPY {} {} REPLACE", "RENAME {} {}", "SADD {} 1 2 3", "SPOP {} 9", "SUNIONSTORE {} {} {}",
+        "SORT {} STORE {}", "SET {} v", "GET {}", "DEL {}", "SELECT 1;BITOP OR {} {};SELECT 0",
+        "MULTI;COPY {} {};TYPE {};EXEC",
+    ]  # fmt: skip
+
+    def history() -> list[object]:
+        random, world = Random(seed), World()
+        clients = [world.connect() for _ in range(6)]
+        for _ in range(30):
+            for client in clients:
+                form = random.choice(forms)
+                client.ask(*form.format(*random.choices("abc", k=3)).split(";"))
+            world.settle()
+        replies = [client.replies() for client in clients]
+        world.restart()
+        return [*replies, world.connect().pipeline("DUMP a", "DUMP b", "DUMP c")]
+
+    ordinary = history()
+    monkeypatch.setattr("redraft.node.write_quota.UNCHECKED_BYTES", -1)
+    monkeypatch.setattr(WriteQuota, "_fits", lambda *_: False)
+    assert history() == ordinary
 
 
 def test_popped_data_is_always_delivered(client: Client) -> None:

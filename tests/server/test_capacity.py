@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from redraft.server.capacity import RUNTIME_BYTES, machine_bytes
+from redraft.server.capacity import RUNTIME_BYTES, SHARES_VARIABLE, machine_bytes
 
 LIMIT = 256 << 20
 
@@ -24,3 +24,9 @@ def test_the_lowest_cgroup_limit_counts(tmp_path: Path, membership: str, files: 
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(f"{text}\n")
     assert machine_bytes(tmp_path) == LIMIT - RUNTIME_BYTES
+
+
+def test_supervised_processes_share_the_machine(monkeypatch: pytest.MonkeyPatch) -> None:
+    total = machine_bytes() + RUNTIME_BYTES
+    monkeypatch.setenv(SHARES_VARIABLE, "2")
+    assert machine_bytes() == total // 2 - RUNTIME_BYTES

@@ -33,8 +33,8 @@ def test_the_client_with_the_most_unread_replies_is_closed_when_memory_is_short(
     world, socket, close = World(memory_capacity=1), mock.Mock(), mock.Mock()
     writer = Writer(world.node, mock.Mock(), close, lambda: None)
     socket.send.return_value = 0
-    sessions = [world.connect().session for _ in range(3)]
-    for session, megabytes in zip(sessions, (5, 7, 6), strict=True):
+    sessions = [world.connect().session for _ in range(4)]
+    for session, megabytes in zip(sessions, (5, 7, 17, 6), strict=True):  # 17 MB at once: a pop
         session.transport = Connection(socket, session)
         session.out.append(bytes(megabytes << 20))
         world.node.desk.outgoing[session] = None
