@@ -139,7 +139,7 @@ def new_node(settings: Settings, clock: Clock, random: Random, table: CommandTab
     node.spreads = Spreads(node)
     node.pools = Pools(node)
     node.slices = Slices(clock, node.desk)
-    node.limits = MemoryLimits(settings)
+    node.limits = MemoryLimits(settings, node.desk)
     node.channels = Channels(node, node.limits.replies)
     node.busy = Busy(node)
     node.seen_scripts = SeenScripts(node)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from redraft.ids import GroupId
+from redraft.node.desk import Desk
 from redraft.node.session import Segment, Session
 from redraft.resp.budget import UNLIMITED, ReplyBudget
 from redraft.settings import Settings
@@ -19,13 +20,14 @@ WRITE_COPIES = 4
 class MemoryLimits:
     """Computes the limits of one node."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, desk: Desk) -> None:
+        self._desk = desk
         self._settings = settings
         self.machine_bytes = UNLIMITED
         """The memory of the machine or container; the server sets it."""
         self.address_space_bytes = UNLIMITED
         """What the process's resource limits leave; the server sets it."""
-        self.replies = ReplyBudget(self.reply_limit_bytes, _owed_bytes)
+        self.replies = ReplyBudget(self.reply_limit_bytes, _owed_bytes, self._held_bytes)
         self._shards: dict[GroupId, Shard] = {}
         self._used: dict[GroupId, tuple[AppliedPoint, int]] = {}
 
@@ -71,6 +73,9 @@ class MemoryLimits:
     def reply_limit_bytes(self) -> int:
         """How many bytes of replies one client may be owed."""
         return max(MIN_REPLY_LIMIT_BYTES, (self.capacity_bytes() - self.used_bytes()) // REPLY_COPIES)
+
+    def _held_bytes(self) -> int:
+        return sum([session.owed_bytes() for session in (*self._desk.guests, *self._desk.parts.values())])
 
 
 def _owed_bytes(owner: object) -> int:

@@ -36,13 +36,16 @@ from redraft.node.guests import TOO_LARGE
 from redraft.node.session import NO_REPLY, Session
 from redraft.node.slowlog import shortened
 from redraft.node.spread import is_done, join_replies, new_part
+from redraft.resp import budget
 from redraft.resp.elements import so_many, so_many_values
-from redraft.resp.encoder import encode_each
+from redraft.resp.encoder import encode, encode_each
 from redraft.shard.entry import pack_all
-from redraft.shard.executor import RUN_NS
+from redraft.shard.executor import RUN_NS, too_large
 
 if TYPE_CHECKING:
+    from redraft.commands.table import CommandTable
     from redraft.node.leadership import Leadership
+    from redraft.node.memory_limits import MemoryLimits
     from redraft.node.observer import Observer
     from redraft.node.router import Router
     from redraft.node.slot_map import SlotMap
@@ -59,6 +62,7 @@ MOST_FREE = 2
 APART_MS = 1000
 """How long reads are not shared after the replies to a share were too large for one answer of another node."""
 _TOO_LARGE = b"-" + TOO_LARGE.encode()
+_OVER_BUDGET = b"-%b\r\n" % budget.TOO_LARGE.encode()
 
 
 class Side(Protocol):
@@ -76,11 +80,13 @@ class Host(Protocol):
     """What this module needs from the node."""
 
     desk: Desk
+    limits: MemoryLimits
     observer: Observer
     plain: bool
     settings: Settings
     slot_map: SlotMap
     steady_ms: int
+    table: CommandTable
     turns: Turns
 
     @property
@@ -117,6 +123,8 @@ class _Pool:
         self.shares: list[_Share] = []
         """The shares that are not done."""
         self.replies: list[bytes] = []
+        self.reply_bytes = 0
+        """The size of the replies that parts have delivered."""
         self.may_fail = False
         """Whether a reply may be an error."""
 
@@ -257,7 +265,17 @@ class Pools:
     def _collect(self, pool: _Pool, share: _Share) -> None:
         """Put the replies to a share in their places."""
         data = b"".join(share.part.out)
-        if pool.is_shared and pool.reads and (share.part.killed or data.startswith(_TOO_LARGE)):
+        share.part.out.clear()
+        if not pool.clients:
+            return
+        pool.reply_bytes += len(data)
+        is_over = self._node.limits.replies.exceeds_limit(pool.reply_bytes)
+        if (
+            pool.is_shared
+            and pool.reads
+            and (share.part.killed or data.startswith(_TOO_LARGE) or is_over or _OVER_BUDGET in data)
+        ):
+            pool.replies = []
             self._apart_until_ms = self._node.steady_ms + APART_MS
             self._give_back(pool)
         elif share.part.killed:  # it was owed too much
@@ -267,9 +285,22 @@ class Pools:
             pool.clients = []
         else:
             pool.put(share.positions, (so_many_values if pool.reads else so_many)(data, len(share.positions)))
+            if is_over:
+                self._drop_excess(pool, share)
             pool.may_fail = pool.may_fail or data.startswith(b"-") or b"\n-" in data
             if pool.is_shared and not pool.reads:
                 _note_written(pool, share)
+
+    def _drop_excess(self, pool: _Pool, share: _Share) -> None:
+        """Replace the last replies of a share by errors until the pool's fit. Each leader has limited only its own."""
+        node = self._node
+        for position in reversed(share.positions):
+            size = len(pool.replies[position])
+            if size > budget.SMALL_REPLY_BYTES and node.limits.replies.exceeds_limit(pool.reply_bytes):
+                command = node.table.maybe_called(pool.commands[position])
+                if command is not None and not command.keeps_reply:
+                    pool.replies[position] = encode(too_large(command), 2)
+                    pool.reply_bytes -= size
 
     def _let_go(self, share: _Share) -> None:
         desk, part, free = self._node.desk, share.part, self._free[share.place]

@@ -44,6 +44,7 @@ from redraft.node.guests import NO_LIMITS
 from redraft.node.hanging_up import ends_with_lost_leader, mentions_lost_leader
 from redraft.node.session import NO_REPLY, Blocked, Session
 from redraft.resp import elements
+from redraft.resp.budget import TOO_LARGE
 from redraft.resp.encoder import encode
 from redraft.resp.parser import RequestParser
 from redraft.shard.entry import pack_all
@@ -52,6 +53,7 @@ from redraft.shard.shard import UNKNOWN_OUTCOME
 if TYPE_CHECKING:
     from redraft.node.desk import Desk
     from redraft.node.leadership import Leadership
+    from redraft.node.memory_limits import MemoryLimits
     from redraft.node.router import Router
     from redraft.node.slot_map import SlotMap
 
@@ -78,6 +80,7 @@ class Host(Protocol):
     """What this module needs from the node."""
 
     desk: Desk
+    limits: MemoryLimits
     slot_map: SlotMap
     steady_ms: int
 
@@ -189,6 +192,9 @@ class Spreads:
         for spread in self.under_way[::-1]:  # a share that was divided again comes before what it is a share of
             if any(part.killed for part in spread.parts):  # it was owed too much
                 desk.hang_up(spread.session)
+            elif self._is_too_large(spread):
+                self._end(spread)
+                desk.finish(spread.session, encode(CommandError(TOO_LARGE), 2))
             elif not all(map(is_done, spread.parts)):
                 continue
             elif spread.again is not None and spread.map_version != self._node.slot_map.version:
@@ -198,6 +204,11 @@ class Spreads:
                 replies = [b"".join(part.out) for part in spread.parts]
                 self._end(spread)
                 desk.finish(spread.session, spread.put_together(replies))
+
+    def _is_too_large(self, spread: _Spread) -> bool:
+        """Whether the replies of several shards together exceed the reply limit. Only those of reads can."""
+        size = sum([len(reply) for part in spread.parts for reply in part.out])
+        return len(spread.parts) > 1 and self._node.limits.replies.exceeds_limit(size)
 
     def _begin_again(self, spread: _Spread, again: Again) -> None:
         replies = [b"".join(part.out) for part in spread.parts]

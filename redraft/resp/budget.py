@@ -64,12 +64,17 @@ class ReplyBudget:
     Callers subtract each reply from `unmetered_bytes`, and must `charge` it once that is negative.
     """
 
-    __slots__ = ("_charged", "_limit", "_limit_bytes", "_owed", "_total_bytes", "unmetered_bytes")
+    __slots__ = ("_charged", "_held", "_limit", "_limit_bytes", "_owed", "_total_bytes", "unmetered_bytes")
 
     def __init__(
-        self, limit: Callable[[], int] = lambda: UNLIMITED, owed: Callable[[object], int] = lambda _: 0
+        self,
+        limit: Callable[[], int] = lambda: UNLIMITED,
+        owed: Callable[[object], int] = lambda _: 0,
+        held: Callable[[], int] = lambda: 0,
     ) -> None:
-        """`limit` returns how many bytes one client may be owed, and `owed` how many a client is owed already."""
+        """`limit` returns how many bytes one client may be owed, and `owed` how many a client is owed already.
+        `held` returns the size of all replies that are kept until the rest of their request is done."""
+        self._held = held
         self._limit = limit
         self._owed = owed
         self._charged: dict[object, int] = {}
@@ -101,6 +106,8 @@ class ReplyBudget:
         if size <= SMALL_REPLY_BYTES or limit == UNLIMITED:
             return True
         if owner not in self._charged:
+            if not self._charged:
+                self._total_bytes = self._held()
             self._charged[owner] = self._owed(owner)
         charged = self._charged[owner] + size
         if charged > limit or (charged > GUARANTEED_BYTES and self._total_bytes + size > limit + limit // 2):

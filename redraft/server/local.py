@@ -28,7 +28,7 @@ import trio
 from redraft.addresses import split_address
 from redraft.levels import NEWEST
 from redraft.node.peer_greeting import GreetingError
-from redraft.server import supervisor
+from redraft.server import capacity, supervisor
 from redraft.server.control_messages import FD_VARIABLE
 from redraft.server.control_server import ControlServer
 from redraft.server.dialing import ask
@@ -118,6 +118,7 @@ class LocalCluster:
 
     async def _start(self, child: Child, nursery: trio.Nursery) -> trio.Process:
         environment, configuration, inherited = dict(os.environ), child.configuration, []
+        environment[capacity.SHARES_VARIABLE] = str(len(self._children))
         with ExitStack() as stack:
             if self._control is not None:
                 ours, theirs = socket.socketpair()

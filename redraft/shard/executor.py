@@ -232,7 +232,7 @@ class Executor:
                     if budget.unmetered_bytes < 0 and not (
                         command.keeps_reply or budget.charge(taker_of(takers, len(replies)), size)
                     ):
-                        raise _too_large(command)
+                        raise too_large(command)
                 replies.append(reply)
             except CommandError as error:
                 error.__traceback__ = None  # its frames would hold it in a cycle
@@ -265,7 +265,7 @@ class Executor:
         """Charge a reply to its owner. Returns it, or an error if it exceeds the reply budget."""
         if command.keeps_reply or self.read_context.replies.admits(owner, _size(command, reply)):
             return reply
-        return self.failed(command, [], _too_large(command))
+        return self.failed(command, [], too_large(command))
 
     def _refuse(self, command: Command, argvs: list[list[bytes]]) -> list[Reply]:
         """Refuse commands for a database that the log has not allowed: they came from a node with other settings."""
@@ -410,7 +410,8 @@ def _size(command: Command, reply: Reply) -> int:
     return reply_bytes(reply, is_regular=not command.tried and command.group != "scripting")
 
 
-def _too_large(command: Command) -> CommandError:
+def too_large(command: Command) -> CommandError:
+    """The error that replaces a reply which exceeds the reply budget."""
     return CommandError(TOO_LARGE_AFTER_WRITE if command.kind is Kind.DATA_WRITE else TOO_LARGE)
 
 

@@ -17,6 +17,7 @@ from redraft.rdb import payload
 from redraft.resp import budget
 from support.fleet import Fleet, say
 from support.processes import ReplyError
+from support.shards import fleet_of_four
 from support.world import Client, World
 
 MB = 1 << 20
@@ -218,6 +219,16 @@ def test_one_client_does_not_use_up_the_replies_of_another(world: World, client:
     other.send(b"GET k\r\n")
     world.settle()
     assert other.replies() == [VALUE]
+
+
+def test_replies_from_several_leaders_share_the_limit_of_the_node_that_gathers_them() -> None:
+    fleet = fleet_of_four()
+    client, keys = fleet[2].connect(), [f"key-{n}" for n in range(8)]
+    say(fleet, client, *(f"SETRANGE {key} {MB // 4 - 1} x" for key in keys), "GETEX other")
+    say(fleet, client, "CONFIG SET memory-capacity 1")
+    replies = say(fleet, client, *(f"GETEX {key}" for key in keys * 8))
+    assert 24 <= sum(isinstance(reply, bytes) for reply in replies) == 64 - replies.count(EXECUTED) <= 32
+    assert say(fleet, client, "MGET " + " ".join(keys * 5), "PING") == [TOO_LARGE, b"PONG"]
 
 
 def test_dump_is_refused_before_it_copies_the_value(client: Client) -> None:
