@@ -8,7 +8,10 @@ from __future__ import annotations
 
 import argparse
 import os
-from collections.abc import Callable
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -18,7 +21,7 @@ from redraft.cli.client import NodeClient, Reacher, Tls, add_node_options, tls_o
 from redraft.cli.parser import Parser
 from redraft.cli.progress import ProgressLine, bar
 from redraft.cli.scratch import scratch
-from redraft.cli.transfer import report, source_files
+from redraft.cli.transfer import agreement, report, source_files
 from redraft.cli.transfer.changing import marker_name
 from redraft.cli.transfer.file_import import FileImport
 from redraft.cli.transfer.live import LiveImport
@@ -36,7 +39,7 @@ LIVE_OPTIONS = ("cut_over", "scan", "source_user", "source_password", "spool", *
 
 def _parser() -> Parser:
     parser = Parser(
-        prog="redraft import", description="Bring the data of a Redis to a node or a cluster that runs.",
+        prog="redraft import", description="Copy data from Redis or Valkey into a running node or cluster.",
         examples=(
             "redraft import dump.rdb -a localhost:7001",
             "redraft import redis://old-server:6379 -a localhost:7001 --cut-over 120",
@@ -54,9 +57,9 @@ def _parser() -> Parser:
     )
     parser.add_argument("--drop-field-ttls", action="store_true", help="accept that hash fields lose their TTLs")
     add_existing(parser)
-    parser.add_argument("--dry-run", action="store_true", help="only read a file, and tell what is in it")
+    parser.add_argument("--dry-run", action="store_true", help="validate and summarize a file; write nothing")
     parser.add_argument("--json", action="store_true", help="the report as JSON")
-    live = parser.add_argument_group("a Redis that runs")
+    live = parser.add_argument_group("importing from a running server")
     live.add_argument(
         "--cut-over", type=_pause_seconds, nargs="?", const=60, metavar="SECONDS",
         help="once the target is complete, pause writes at the source for this long (default 60) so that clients can"
@@ -64,17 +67,16 @@ def _parser() -> Parser:
     )  # fmt: skip
     live.add_argument(
         "--scan", action="store_true",
-        help="where it takes no replicas, as with many hosts: ask for key after key; what is written meanwhile may be"
-        " missed",
+        help="copy key by key, for servers that refuse replicas; concurrent writes may be missed",
     )  # fmt: skip
-    live.add_argument("--source-user", default="", metavar="USER", help="for AUTH there")
+    live.add_argument("--source-user", default="", metavar="USER", help="the ACL user at the source")
     live.add_argument(
         "--source-password", default="", metavar="PASSWORD", help=f"better in the environment, as {SOURCE_PASSWORD}"
     )
     for name in ("cacert", "cert", "key"):
         live.add_argument(f"--source-{name}", default="", metavar="FILE", help=f"as --{name}, for rediss://")
     live.add_argument(
-        "--spool", metavar="DIR", help="for what cannot be brought at once, by default that of the system"
+        "--spool", metavar="DIR", help="where to buffer the snapshot and backlog (default: the temporary directory)"
     )
     return parser
 
@@ -87,6 +89,33 @@ def _pause_seconds(text: str) -> int:
 
 def run(words: list[str]) -> int:
     """Run `redraft import`, and return the exit status. Raises UserError."""
+    status = NOT_ALL
+    try:
+        with _interrupted_by(signal.SIGTERM), _interrupted_by(signal.SIGHUP):
+            result, as_json = _import(words)
+        status = 0 if report.is_complete(result) else NOT_ALL
+        report.tell(result, as_json=as_json)
+        sys.stdout.flush()
+    except BrokenPipeError:  # `main` would turn this into success
+        for stream in (sys.stdout, sys.stderr):
+            os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
+    return status
+
+
+@contextmanager
+def _interrupted_by(number: signal.Signals) -> Iterator[None]:
+    """Turn a fatal signal into KeyboardInterrupt, so that the import can say what it leaves behind."""
+    before = signal.getsignal(number)
+    if before is signal.SIG_DFL:
+        signal.signal(number, signal.default_int_handler)
+    try:
+        yield
+    finally:
+        signal.signal(number, before)
+
+
+def _import(words: list[str]) -> tuple[dict[str, Any], bool]:
+    """Import, and return the report and whether to print it as JSON. Raises UserError."""
     parser = _parser()
     options = parser.parse_args(words)
     if not options.source:
@@ -108,8 +137,7 @@ def run(words: list[str]) -> int:
             line.say("redraft: warning: no keys were imported; the source has none, or none is selected")
     finally:
         line.clear()
-    report.tell({"source": options.source, **result}, as_json=options.json)
-    return 0 if report.is_complete(result) else NOT_ALL
+    return {"source": options.source, **result}, options.json
 
 
 def _reject(parser: Parser, options: argparse.Namespace, names: tuple[str, ...], reason: str) -> None:
@@ -122,7 +150,9 @@ def _reject(parser: Parser, options: argparse.Namespace, names: tuple[str, ...],
 def _import_files(
     options: argparse.Namespace, reach: Reacher, selection: Selection, line: ProgressLine
 ) -> dict[str, Any]:
-    files = source_files.resolve(Path(options.source), lambda sentence: line.say(f"redraft: {sentence}"))
+    unmapped = Selection([(number, number) for number, _ in options.db], options.match, options.exclude)
+    compare = partial(agreement.difference, unmapped, lambda _: line.show("comparing the AOF with the dump"))
+    files = source_files.resolve(Path(options.source), lambda sentence: line.say(f"redraft: {sentence}"), compare)
     saved = Saved(files, selection, lambda part: line.show(f"reading through {_percent(part)}"))
     line.clear()
     result = report.of_saved(saved)

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import gzip
 import os
+import signal
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -126,3 +129,26 @@ def test_an_import_that_the_target_evicts_is_incomplete(server: Server, tmp_path
     path.write_bytes(aof(*(f"SET {number} {'x' * 20_000}" for number in range(300))))
     status, output = redraft("import", path, "-a", f"127.0.0.1:{server.port}")
     assert (status, "evicted keys" in output) == (4, True), output
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_a_terminated_import_warns_of_its_ttls(
+    server: Server, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, number: signal.Signals
+) -> None:
+    (tmp_path / "a.aof").write_bytes(aof("SET k v EX 9000"))
+    monkeypatch.setattr("redraft.cli.transfer.deadlines.Deadlines.restore", lambda *_: signal.raise_signal(number))
+    before = signal.signal(number, signal.SIG_DFL)
+    try:
+        status, output = redraft("import", tmp_path, "-a", f"127.0.0.1:{server.port}", "--existing", "replace")
+    finally:
+        signal.signal(number, before)
+    assert (status, "if it is killed" in output, "will never expire" in output) == (130, True, True), output
+
+
+def test_a_closed_pipe_does_not_hide_a_failure(server: Server, tmp_path: Path) -> None:
+    (tmp_path / "a.aof").write_bytes(aof("JSON.SET k $ 1"))
+    reader, writer = os.pipe()
+    os.close(reader)
+    words = "import", tmp_path, "-a", f"127.0.0.1:{server.port}", "--existing", "replace"
+    with os.fdopen(writer, "wb") as pipe:
+        assert subprocess.call([sys.executable, "-m", "redraft", *words], stdout=pipe) == 4

@@ -86,7 +86,7 @@ def test_a_node_dies_while_commands_are_executed(tmp_path: Path, monkeypatch: py
         rounds += [pack((b"RPUSH", b"list:%d" % (counter % 50), b"%d" % number)) for counter in range(50)]
         rounds.append(MULTI + pack((b"INCR", b"both:1")) + pack((b"INCR", b"both:2")) + EXEC)
     rounds += [pack((b"MSET", b"x", b"1", b"y", b"2", b"z", b"3")), pack((b"DEL", b"x", b"z", b"none"))]
-    rounds += [pack((b"RENAME", b"n:1", b"n:2")), pack((b"JSON.SET", b"j", b"$", b"1"))]
+    rounds += [pack((b"RENAME", b"y", b"x")), pack((b"JSON.SET", b"j", b"$", b"1"))]
     (tmp_path / "appendonly.aof").write_bytes(b"".join(rounds))
     cluster = RealCluster(tmp_path)
     send = ChangeLane.send
@@ -107,11 +107,11 @@ def test_a_node_dies_while_commands_are_executed(tmp_path: Path, monkeypatch: py
         status, out = redraft("import", tmp_path / "appendonly.aof", "-a", nodes)
         assert cluster.servers[2].process.poll() is not None
         assert status == 4
-        assert '"RENAME" "n:1" "n:2": its keys lie in several shards' in out
+        assert "RENAME" not in out
         assert '"JSON.SET" "j" "$" …: ERR unknown command \'JSON.SET\'' in out
         client = cluster.client(1)
         assert client.mget([f"n:{counter}" for counter in range(COUNTERS)]) == [b"%d" % ROUNDS] * COUNTERS
-        assert client.mget("both:1", "both:2", "x", "y", "z") == [b"%d" % ROUNDS] * 2 + [None, b"2", None]
+        assert client.mget("both:1", "both:2", "x", "y", "z") == [b"%d" % ROUNDS] * 2 + [b"2", None, None]
         for number in range(50):
             assert client.lrange(f"list:{number}", 0, -1) == [b"%d" % each for each in range(ROUNDS)]
         assert client.keys("redraft:import:*") == []

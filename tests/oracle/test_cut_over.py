@@ -10,6 +10,9 @@ from typing import Any
 
 import pytest
 
+from oracle.test_live_import_against_redis import everything
+from redraft.cli.transfer.changing import Changing
+from redraft.cli.transfer.cross_shard import CrossShard
 from redraft.cli.transfer.cut_over import WritePause
 from redraft.cli.transfer.deadlines import Deadlines
 from redraft.cli.transfer.loading import Loading
@@ -21,6 +24,10 @@ from support.releases import RELEASES, server_program
 
 SWITCH = "send its clients to the target"
 MANUAL = Path(__file__).parents[2] / "docs" / "migrating.md"
+
+
+def abort() -> None:
+    raise KeyboardInterrupt
 
 
 class Migration:
@@ -49,10 +56,29 @@ class Migration:
 
         self._monkeypatch.setattr(owner, method, hooked)
 
+    def write(self, lines: str) -> None:
+        """Send commands, separated by semicolons, to the source."""
+        replies = self.source.pipeline([line.encode().split() for line in lines.split(";")])
+        assert not any(isinstance(reply, Exception) for reply in replies), replies
+
+    def abort_after(self, owner: type, method: str) -> str:
+        """Run an import that dies after a step, and return its output."""
+        self.after(owner, method, abort)
+        status, output = self.run()
+        assert status == 130, output
+        return output
+
     def assert_refused(self, reason: str, *words: object) -> None:
         status, output = self.run("--cut-over", 600, *words)
         assert (status, reason in output, SWITCH in output) == (4, True, False), output
         assert self.source("SET", "not", "paused") == b"OK"
+
+
+@pytest.fixture(scope="module")
+def sharded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    node = Server(tmp_path_factory.mktemp("sharded"), "--initial-shards", "4")
+    yield node.wait_ready()
+    node.kill()
 
 
 @pytest.fixture
@@ -63,6 +89,8 @@ def migration(
     source = RedisServer(tmp_path, "--repl-diskless-sync", "no", "--hz", "100", program=program)
     monkeypatch.setattr("redraft.cli.transfer.replica_link.ACK_SECONDS", 0.1)
     monkeypatch.setattr("redraft.cli.transfer.bookmark.SILENT_SECONDS", 0)
+    if "sharded" in request.fixturenames:
+        server = request.getfixturevalue("sharded")
     pair = Migration(source, server, monkeypatch)
     yield pair
     pair.target.close()
@@ -115,7 +143,7 @@ def test_a_failed_command_prevents_the_cut_over(migration: Migration) -> None:
 def test_a_resumed_import_remembers_failures(migration: Migration) -> None:
     def abort_once_saved() -> None:
         (marker,) = migration.target("KEYS", "redraft:import:*")
-        if migration.target("GET", marker).endswith(b" 1") and not aborted:
+        if b"failures=1" in migration.target("GET", marker) and not aborted:
             aborted.append(True)
             raise KeyboardInterrupt
 
@@ -199,3 +227,113 @@ def test_a_password_that_the_source_quotes_is_not_printed(migration: Migration, 
     finally:
         source.stop()
     assert (status, "authentication at the source failed" in output, "s3cret" in output) == (4, True, False)
+
+
+@pytest.mark.parametrize(
+    ("writes", "suspects"),
+    [
+        ("APPEND key more; EXPIRE key 9000", ["key"]),
+        ("EXPIRE key 9999; APPEND key more", ["key"]),
+        ("APPEND key more; COPY key copy; DEL key", ["copy"]),
+        ("SWAPDB 0 1; SELECT 1; APPEND key more", ["key"]),
+        ("APPEND key more; DEL key; INCR key", []),
+        ("FLUSHALL; INCR key", []),
+        ("SET key new; RPUSH list a; EXPIRE list 9000; LPOP list; RPUSH list b", []),
+    ],
+)
+def test_a_write_to_a_key_that_expired_early_is_reported(
+    migration: Migration, writes: str, suspects: list[str]
+) -> None:
+    def expire_and_write() -> None:
+        migration.target("PEXPIREAT", "key", 1)
+        migration.write(writes)
+        signal.raise_signal(signal.SIGINT)
+
+    migration.write("EXPIRE key 9000")
+    migration.after(Deadlines, "restore", expire_and_write)
+    status, output = migration.run()
+    assert (status, re.findall(r'"(\w+)" in database', output)) == (4 if suspects else 0, suspects), output
+
+
+@pytest.mark.parametrize("has_expired", [False, True])
+def test_a_resumed_import_reports_a_key_that_expired_while_it_was_down(
+    migration: Migration, monkeypatch: pytest.MonkeyPatch, has_expired: bool
+) -> None:
+    migration.write("EXPIRE key 9000; INCR old")
+    migration.abort_after(Deadlines, "restore")
+    migration.write("APPEND key more; EXPIRE key 90000; INCR old; SET new 1; INCR new")
+    if has_expired:
+        monkeypatch.setattr("redraft.cli.transfer.early_expiry.CLOCK_SKEW_MS", 10_000_000)
+        migration.target("PEXPIREAT", "key", 1)
+        migration.assert_refused("1 keys may have expired")
+    else:
+        assert migration.run("--cut-over", 600)[0] == 0
+        assert migration.target("MGET", "key", "old", "new") == [b"valuemore", b"2", b"2"]
+
+
+def test_an_aborted_import_warns_of_its_ttls_and_a_resumed_one_restores_them(migration: Migration) -> None:
+    migration.write("EXPIRE key 9000")
+    assert "will never expire" in migration.abort_after(Replay, "save_position")
+    assert migration.run("--cut-over", 600)[0] == 0
+    assert migration.target("PEXPIRETIME", "key") == migration.source("PEXPIRETIME", "key")
+
+
+@pytest.mark.parametrize("migration", ["redis8", "valkey9"], indirect=True)
+def test_a_resumed_cut_over_refuses_the_field_ttls_of_the_snapshot(migration: Migration) -> None:
+    migration.write("HSET hash field 1; HEXPIRE hash 9000 FIELDS 1 field")
+    migration.abort_after(Deadlines, "restore")
+    migration.assert_refused("--drop-field-ttls")
+    assert migration.run("--cut-over", 600, "--drop-field-ttls")[0] == 0
+
+
+CROSS_SHARD = """
+    SET {a}1 x EX 100; RENAME {a}1 {b}1; COPY {b}1 {c}1 DB 2; RENAMENX {b}1 {d}1;
+    MULTI; INCR {a}2; RENAME {a}2 {b}2; INCR {b}2; INCR {a}2; RENAME {b}2 {c}2; EXEC; BITOP OR {d}2 {a}2 {c}2;
+    RPUSH {a}3 4 3 2 1; RPOPLPUSH {a}3 {b}3; BLMOVE {a}3 {b}3 left right 0; SORT {a}3 STORE {c}3;
+    SADD {a}4 1 2 3; SMOVE {a}4 {b}4 1; SUNIONSTORE {c}4 {a}4 {b}4; SET {d}4 x; SINTERSTORE {d}4 {a}4 {b}4;
+    ZADD {a}5 1 x 2 y; ZUNIONSTORE {b}5 2 {a}5 {c}4 WEIGHTS 2 3; ZRANGESTORE {c}5 {b}5 0 1;
+    PFADD {a}6 x; PFADD {b}6 y; PFMERGE {b}6 {a}6; XADD {a}7 1-1 f v; RENAME {a}7 {b}7;
+    GEOADD {a}8 1 1 x; GEOSEARCHSTORE {b}8 {a}8 FROMMEMBER x BYRADIUS 1 km"""
+
+
+def test_cross_shard_commands_are_replayed(migration: Migration, sharded: Server) -> None:
+    migration.after(Deadlines, "restore_distant", lambda: migration.write(CROSS_SHARD))
+    status, output = migration.run("--cut-over", 600)
+    assert status == 0, output
+    assert everything(sharded.port) == everything(migration.source_port)
+    assert migration.target("PEXPIRETIME", "{d}1") == migration.source("PEXPIRETIME", "{d}1") > 0
+
+
+@pytest.mark.parametrize("is_complete", [False, True])
+def test_an_import_resumes_after_a_cross_shard_change_but_not_within_it(
+    migration: Migration, sharded: Server, is_complete: bool
+) -> None:
+    migration.after(Loading, "load", lambda: migration.write("MULTI; INCR a; RENAME a b; INCR a; EXEC"))
+    if is_complete:
+        migration.abort_after(Changing, "_complete_cross_shard_change")
+        assert migration.run("--cut-over", 600)[0] == 0
+        assert everything(sharded.port) == everything(migration.source_port)
+    else:
+        migration.abort_after(CrossShard, "effects")
+        migration.assert_refused("in the middle of a cross-shard command")
+
+
+@pytest.mark.parametrize("message", ["is a Sentinel", "is still loading"])
+def test_a_source_without_a_complete_data_set_is_refused(migration: Migration, tmp_path: Path, message: str) -> None:
+    if "Sentinel" in message:
+        config, program = tmp_path / "sentinel.conf", tmp_path / "sentinel"
+        config.touch()
+        program.write_text(f'#!/bin/sh\nexec redis-server "{config}" --sentinel "$@"\n')
+        program.chmod(0o700)
+        source = RedisServer(tmp_path, program=str(program))
+    else:
+        migration.write(";".join(f"SET {number} {number:0500}" for number in range(3000)))
+        migration.write("CONFIG SET rdbcompression no; SAVE")
+        source = RedisServer(tmp_path, "--key-load-delay", "20000", "--loading-process-events-interval-bytes", "1024")
+    migration.source_port = source.port
+    try:
+        for flags in ((), ("--scan",), ("--cut-over",)):
+            status, output = migration.run(*flags)
+            assert (status, message in output, migration.target("DBSIZE")) == (4, True, 0), output
+    finally:
+        source.stop()

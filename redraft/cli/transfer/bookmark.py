@@ -17,6 +17,8 @@ NOTE_SECONDS = 2.0
 """How often the markers of all shards are set to the import's position."""
 SILENT_SECONDS = 3 * NOTE_SECONDS
 """An import whose markers have not changed for this long has ended."""
+PARTIAL = b"partial=1"
+"""Flags a marker while a cross-shard command is being applied. Its inputs change, so it cannot be repeated."""
 
 
 class Place(NamedTuple):
@@ -29,11 +31,21 @@ class Place(NamedTuple):
     """The database that is selected at this place."""
     failures: int = 0
     """How many keys and commands before this place were not imported."""
+    timed_hashes: int = 0
+    """How many hashes of the snapshot had field TTLs."""
+    earliest_ms: int = 0
+    """No key expires at the target before this time. Written by `expiry_fields`, as is `suspects`."""
+    suspects: int = 0
 
     def encode(self, shards: Shards) -> bytes:
         """Encode the place as the value of a marker key."""
         encoded = b"%b %d %d %d" % (self.id, self.offset, self.database, shards.layout)
-        return b"%b %d" % (encoded, self.failures) if self.failures else encoded
+        return b"%b failures=%d timed-hashes=%d" % (encoded, self.failures, self.timed_hashes)
+
+
+def expiry_fields(earliest_ms: int, suspects: int) -> bytes:
+    """The suffix of a marker that saves the state of an `ExpiryWatch`."""
+    return b" earliest=%d suspects=%d" % (earliest_ms, suspects)
 
 
 def find(shards: Shards, name: bytes) -> list[Place]:
@@ -48,7 +60,15 @@ def find(shards: Shards, name: bytes) -> list[Place]:
                 " begin anew",
                 exit_code=4,
             )
-        places.append(Place(words[0], int(words[1]), int(words[2]), *map(int, words[4:5])))
+        if PARTIAL in words:
+            raise UserError(
+                "redraft: the earlier import stopped in the middle of a cross-shard command and cannot be resumed;"
+                " empty the target and start over",
+                exit_code=4,
+            )
+        fields = dict(word.partition(b"=")[::2] for word in words[4:])
+        numbers = (int(fields.get(name, 0)) for name in (b"failures", b"timed-hashes", b"earliest", b"suspects"))
+        places.append(Place(words[0], int(words[1]), int(words[2]), *numbers))
     return places
 
 

@@ -12,15 +12,15 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from redraft.cli.client import NO_ANSWER, NodeClient, RefusedError
+from redraft.cli.transfer.bookmark import PARTIAL, expiry_fields
+from redraft.cli.transfer.command_keys import Command
 from redraft.cli.transfer.deadlines import keeps_key_alive
+from redraft.cli.transfer.early_expiry import ExpiryWatch, Step
 from redraft.cli.transfer.lane import AGAIN, HOPELESS, is_passing
 from redraft.cli.transfer.target import PATIENCE_SECONDS, PAUSE_SECONDS
 from redraft.errors import UserError
 from redraft.resp.client import ErrorReply
 from redraft.shard.entry import EXEC, MULTI, pack
-
-Command = tuple[int, list[bytes]]
-"""A database, and the words of a command for it."""
 
 BATCH_COMMANDS = 500
 BATCH_BYTES = 64 * 1024
@@ -37,12 +37,15 @@ class ChangeLane:
         marker: bytes,
         on_refused: Callable[[list[bytes], str], None],
         tell: Callable[[str], None],
+        watch: ExpiryWatch | None = None,
     ) -> None:
         """`marker` is a key of the shard; `on_refused` hears of commands that were answered with an error."""
         self._connect = connect
         self._marker = marker
         self._on_refused = on_refused
         self._tell = tell
+        self._watch = watch
+        self._steps: list[Step] = []
         self._node: NodeClient | None = None
         self._number = 0
         self._place = b""
@@ -71,6 +74,9 @@ class ChangeLane:
         self.wait()
         if self._next:
             self._sent, self._next, self._next_bytes = self._next, [], 0
+            if self._watch is not None:
+                self._steps = self._watch.plan(self._sent)
+                self._sent = [each for step in self._steps for each in (*step.before, step.command, *step.after)]
             self._make_mark()
             try:
                 self._put()
@@ -109,9 +115,27 @@ class ChangeLane:
         except UserError as error:
             self._on_lost(error)
 
+    @property
+    def is_partial(self) -> bool:
+        """Whether the position is inside a cross-shard change."""
+        return self._place.endswith(PARTIAL)
+
+    def refresh_marker(self) -> None:
+        """Rewrite the marker at the same position, if this run has set it. Raises UserError."""
+        if self._place:
+            self.note(self._place)
+
     def _make_mark(self) -> None:
         self._number += 1
         self._mark = b"%d %b" % (self._number, self._place)
+        if self._watch is not None:  # if the import dies now, nobody reads the probes of this batch
+            suspects = len(self._watch.suspects) + sum(step.is_at_risk for step in self._steps)
+            self._mark += expiry_fields(self._watch.earliest_ms, suspects)
+
+    def _on_executed(self, replies: dict[int, object]) -> None:
+        if self._watch is not None:
+            self._watch.record(self._steps, replies)
+        self._sent, self._steps = [], []
 
     def _setting(self) -> tuple[bytes, ...]:
         """The command that sets the marker."""
@@ -139,7 +163,7 @@ class ChangeLane:
         assert self._node is not None
         if self._node("GET", self._marker) != self._mark:
             return False
-        self._sent = []
+        self._on_executed({})
         return True
 
     def _put(self) -> None:
@@ -189,7 +213,7 @@ class ChangeLane:
             elif reply == 0 and self._place and owner is not None and keeps_key_alive(owner):
                 self._on_refused(owner, "the key expired at the target, or was deleted there, before this arrived")
         if not refused:
-            self._sent = []
+            self._on_executed(dict(zip(map(id, owners), done, strict=True)))
             return True
         left_out = [owners[at] for at in refused]
         self._sent = [each for each in self._sent if not any(each[1] is argv for argv in left_out)]

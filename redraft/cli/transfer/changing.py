@@ -2,7 +2,7 @@
 
 Each shard has a connection of its own (`change_lane`). A change whose keys lie in several shards is done by each of
 them for itself, and so at several moments; a single command that needs keys of several shards (RENAME, SUNIONSTORE)
-cannot be done, and is named in the report, as are commands that redraft does not know.
+is rewritten by `cross_shard`. Commands that redraft does not know are named in the report.
 """
 
 from __future__ import annotations
@@ -13,15 +13,18 @@ from functools import partial
 from hashlib import sha256
 
 from redraft.cli.client import Reacher, RefusedError
-from redraft.cli.transfer.change_lane import ChangeLane, Command
+from redraft.cli.transfer.bookmark import PARTIAL
+from redraft.cli.transfer.change_lane import ChangeLane
+from redraft.cli.transfer.command_keys import Command, database_positions
 from redraft.cli.transfer.command_stream import Change
+from redraft.cli.transfer.cross_shard import CrossShard
 from redraft.cli.transfer.deadlines import Deadlines
+from redraft.cli.transfer.early_expiry import ExpiryWatch
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards, see_database
 from redraft.cli.transfer.translation import FIELD_EXPIRY, translate_change
 from redraft.commands.table import TABLE
 from redraft.errors import CommandError
-from redraft.node.families import all as _declared  # noqa: F401  (fills the table)
 from redraft.resp.quoting import quoted
 
 NAMED = 10
@@ -41,29 +44,6 @@ def marker_name(what: bytes) -> bytes:
     return b"redraft:import:" + sha256(what).hexdigest()[:16].encode()
 
 
-def _database_positions(argv: list[bytes]) -> list[int]:
-    """Where MOVE and COPY name the database that a key goes to."""
-    name = argv[0].upper()
-    if name == b"COPY":
-        found = [at for at in range(4, len(argv)) if argv[at - 1].upper() == b"DB"]
-    else:
-        found = [2] if name == b"MOVE" else []
-    return [at for at in found if argv[at].isdigit()]
-
-
-def written_keys(database: int, argv: list[bytes]) -> list[tuple[int, bytes]]:
-    """The keys that a supported command may create, each with its database. Its inputs were created earlier."""
-    try:
-        keys = [argv[at] for at in TABLE.lookup(argv).key_positions(argv)]
-    except CommandError:
-        return []
-    if positions := _database_positions(argv):
-        return [(int(argv[positions[-1]]), keys[-1])]
-    if argv[0].upper().endswith((b"STORE", b"BITOP", b"PFMERGE")):
-        keys = [argv[2 if argv[0].upper() == b"BITOP" else 1]]
-    return [(database, key) for key in keys]
-
-
 class Changing:
     """Does changes at a target."""
 
@@ -78,12 +58,15 @@ class Changing:
         *,
         deadlines: Deadlines | None = None,
         protected: Collection[int] = (),
+        watch: ExpiryWatch | None = None,
     ) -> None:
         """`name` is that of the markers, by default a random one. `done` has, for each shard, the offset up to which an
         earlier attempt has executed the changes. `protected` are the target's databases that have keys from
         elsewhere, and must not be flushed or swapped. Raises UserError."""
         self._deadlines = deadlines
         self._protected = protected
+        self._watch = watch
+        self._cross_shard = CrossShard(reach, watch)
         self._reach = reach
         self._shards = shards
         self._selection = selection
@@ -96,7 +79,7 @@ class Changing:
         self._place = b""
         """Where the last change ends."""
         self._lanes = [
-            ChangeLane(partial(shards.connect, index), shards.key_in(index, name), self._on_refused, tell)
+            ChangeLane(partial(shards.connect, index), shards.key_in(index, name), self._on_refused, tell, watch)
             for index in range(shards.count)
         ]
         self.commands = 0
@@ -111,7 +94,7 @@ class Changing:
         """Do a change, some time before `finish` returns; `place` is its end in the source, encoded for the markers.
         Raises UserError."""
         found: dict[int, list[Command]] = {}
-        concerns_all = False
+        concerns_all = is_partial = False
         for database, argv in translate_change(change):
             here = self._selection.database(database)
             name = argv[0].upper()
@@ -144,11 +127,50 @@ class Changing:
             elif here is not None:
                 for part in self._parts(argv, positions):
                     keys = [part[at] for at in (positions if part is argv else [1])]
-                    self._give(found, here, part, keys)
-        self._place = place
+                    shards = self._shards_of(part, keys)
+                    if len(shards) == 1:
+                        found.setdefault(shards.pop(), []).append((here, part))
+                    elif shards and change.end > max(self._done):
+                        is_partial = True
+                        self._place = place and b"%b %b" % (place, PARTIAL)
+                        self._hand_over(found, change.end)
+                        self._do_across_shards(found, here, part)
+        if not is_partial:
+            self._place = place
         self._hand_over(found, change.end)
+        self._place = place
         if concerns_all and place:
             self.note(place, change.end)
+        elif is_partial and place:
+            self._complete_cross_shard_change()
+
+    def _complete_cross_shard_change(self) -> None:
+        """Make the import resumable again. Once any marker is past the change, all shards have applied it."""
+        self.finish()
+        for lane in self._lanes:
+            if lane.is_partial:
+                lane.note(self._place)
+
+    def _do_across_shards(self, found: dict[int, list[Command]], database: int, argv: list[bytes]) -> None:
+        self.finish()
+        try:
+            for number, effect in self._cross_shard.effects(database, argv):
+                found.setdefault(self._shards.index_of(effect[1]), []).append((number, effect))
+        except CommandError as error:
+            self._on_refused(argv, error.text)
+        except RefusedError as error:
+            self._on_refused(argv, str(error).removeprefix("redraft: "))
+
+    def track_deadlines(self, database: int, deadlines: dict[bytes, int]) -> None:
+        """Watch keys that are about to get real deadlines. The markers record the earliest first. Raises UserError."""
+        assert self._watch is not None
+        self.finish()
+        earliest_ms = self._watch.earliest_ms
+        for key, deadline_ms in deadlines.items():
+            self._watch.track(database, key, deadline_ms)
+        if self._watch.earliest_ms < earliest_ms:
+            for lane in self._lanes:
+                lane.refresh_marker()
 
     def _on_unsupported(self, argv: list[bytes], text: str) -> None:
         """Report a command that redraft lacks, unless the selection leaves out what it writes."""
@@ -174,7 +196,7 @@ class Changing:
     def _map_databases(self, argv: list[bytes], here: int | None) -> bool:
         """Put the target's numbers in place of the databases that a command names; return whether it can be done.
         `here` is the target's database for the command itself. Raises UserError."""
-        for at in _database_positions(argv):
+        for at in database_positions(argv):
             other = self._selection.database(int(argv[at]))
             if (other is None) != (here is None):
                 self._on_refused(argv, "of its databases only one is brought")
@@ -210,20 +232,13 @@ class Changing:
         name = b"SET" if step == 2 else argv[0]
         return [[name, *argv[at : at + step]] for at in positions]
 
-    def _give(self, found: dict[int, list[Command]], database: int, argv: list[bytes], keys: list[bytes]) -> None:
-        """Have a command done by the shard that has its keys, if these are brought."""
-        if self._matches is not None:
-            brought = [bool(self._matches(key)) for key in keys]
-            if not any(brought):
-                return
-            if not all(brought):
+    def _shards_of(self, argv: list[bytes], keys: list[bytes]) -> set[int]:
+        """The shards of a command's keys; none unless all keys are selected."""
+        if self._matches is not None and not all(map(self._matches, keys)):
+            if any(map(self._matches, keys)):
                 self._on_refused(argv, "of its keys only some are brought")
-                return
-        shards = {self._shards.index_of(key) for key in keys}
-        if len(shards) > 1:
-            self._on_refused(argv, "its keys lie in several shards")
-            return
-        found.setdefault(shards.pop(), []).append((database, argv))
+            return set()
+        return {self._shards.index_of(key) for key in keys}
 
     def _do_everywhere(self, database: int, argv: list[bytes]) -> None:
         """Do a command that has no keys, once all is done that came before it."""
@@ -248,6 +263,8 @@ class Changing:
                     try:
                         node("SELECT", str(place))
                         node(*call)
+                        if self._watch is not None:
+                            self._watch.record_keyless(place, call)
                     except RefusedError as error:
                         self._on_refused(argv, str(error).removeprefix("redraft: "))
             self.commands += 1
@@ -272,5 +289,6 @@ class Changing:
 
     def close(self) -> None:
         """Delete the markers, and close the connections."""
+        self._cross_shard.close()
         for lane in self._lanes:
             lane.close()

@@ -50,8 +50,18 @@ def keeps_key_alive(argv: list[bytes]) -> bool:
 class Deadlines:
     """Postpones the deadlines of one import, and restores them."""
 
-    def __init__(self, name: bytes = b"", *, is_resumed: bool = False) -> None:
-        """`name` identifies the import. One that `is_resumed` may have left postponed deadlines at the target."""
+    def __init__(
+        self,
+        say: Callable[[str], None],
+        name: bytes = b"",
+        *,
+        is_resumed: bool = False,
+        on_restore: Callable[[int, dict[bytes, int]], None] = lambda _database, _deadlines: None,
+    ) -> None:
+        """`name` identifies a live import. One that `is_resumed` may have left postponed deadlines at the target.
+        `on_restore` is called with a database and real deadlines before the target gets them."""
+        self._say = say
+        self._on_restore = on_restore
         self._offset_ms = POSTPONED_MS + crc32(name) % OFFSETS * FAR_MS
         self._has_postponed = is_resumed
         self._horizon_ms = FAR_MS
@@ -67,19 +77,24 @@ class Deadlines:
         return self._earliest_ms <= time.time() * 1000
 
     @contextmanager
-    def warning_if_broken_off(self, say: Callable[[str], None]) -> Iterator[None]:
+    def warning_if_broken_off(self) -> Iterator[None]:
         """Enclose an import up to its `restore`. If it ends early, the user learns that deadlines stay postponed."""
         try:
             yield
-        except (KeyboardInterrupt, UserError):
+        except BaseException:
             if self._has_postponed:
-                say("redraft: the import ends early, and some keys will never expire: empty the target, and begin anew")
+                self._say(
+                    "the import ended early, and some keys will never expire: empty the target and start over, unless"
+                    " you resume a live import"
+                )
             raise
 
     def _postponed(self, key: bytes, deadline_ms: int) -> int:
         if max(0, deadline_ms) >= self._horizon_ms:
             self._earliest_ms = min(self._earliest_ms, deadline_ms)
             return deadline_ms
+        if not self._has_postponed:  # warn in advance, since a killed process cannot
+            self._say("expiry is suspended while the import catches up; if it is killed, keys keep very large TTLs")
         self._has_postponed = True
         if self._candidates is not None:
             self._candidates.add(key)
@@ -112,7 +127,7 @@ class Deadlines:
         self._horizon_ms = horizon_ms
         remaining: set[bytes] = set()
         for database in sorted(databases) if self._has_postponed else ():
-            with closing(_Database(reach, database)) as target:
+            with closing(TargetDatabase(reach, database)) as target:
                 for keys in target.scan():
                     remaining.update(self._restore_keys(target, keys))
                     tick()
@@ -125,33 +140,34 @@ class Deadlines:
         self._horizon_ms = 0
         keys = sorted(self._candidates or ())
         for database in sorted(databases):  # in each, since MOVE and SWAPDB are not tracked
-            with closing(_Database(reach, database)) as target:
+            with closing(TargetDatabase(reach, database)) as target:
                 for at in range(0, len(keys), KEYS_AT_ONCE):
                     self._restore_keys(target, keys[at : at + KEYS_AT_ONCE])
                     tick()
         self._has_postponed, self._candidates = False, set()
 
-    def _restore_keys(self, target: _Database, keys: list[bytes]) -> list[bytes]:
+    def _restore_keys(self, target: TargetDatabase, keys: list[bytes]) -> list[bytes]:
         """Restore the deadlines beyond the horizon, and return the keys that stay postponed."""
         remaining: list[bytes] = []
-        updates: list[tuple[bytes, ...]] = []
-        for key, stored_ms in zip(keys, target.execute([(b"PEXPIRETIME", key) for key in keys]), strict=True):
+        updates: dict[bytes, int] = {}
+        for key, stored_ms in target.deadlines(keys).items():
             deadline_ms = stored_ms - self._offset_ms
             if self._horizon_ms <= deadline_ms < FAR_MS:
                 self._earliest_ms = min(self._earliest_ms, deadline_ms)
-                updates.append((b"PEXPIREAT", key, b"%d" % deadline_ms))
+                updates[key] = deadline_ms
             elif 0 <= deadline_ms < FAR_MS:
                 remaining.append(key)
-        target.execute(updates)
+        self._on_restore(target.number, updates)
+        target.execute([(b"PEXPIREAT", key, b"%d" % deadline_ms) for key, deadline_ms in updates.items()])
         return remaining
 
 
-class _Database:
+class TargetDatabase:
     """Executes idempotent commands in one database of the target, and retries them if a node is lost."""
 
     def __init__(self, reach: Reacher, number: int) -> None:
         self._reach = reach
-        self._number = number
+        self.number = number
         self._node: NodeClient | None = None
 
     def execute(self, commands: list[tuple[bytes, ...]]) -> list[Any]:
@@ -161,13 +177,17 @@ class _Database:
             try:
                 if self._node is None:
                     self._node = self._reach()
-                    self._node("SELECT", str(self._number))
+                    self._node("SELECT", str(self.number))
                 return _pipelined(self._node, commands)
             except UserError as error:
                 self.close()
                 if not is_passing(error) or time.monotonic() - began > PATIENCE_SECONDS:
                     raise
                 time.sleep(PAUSE_SECONDS)
+
+    def deadlines(self, keys: list[bytes]) -> dict[bytes, int]:
+        """The PEXPIRETIME of each key. Raises UserError."""
+        return dict(zip(keys, self.execute([(b"PEXPIRETIME", key) for key in keys]), strict=True))
 
     def scan(self) -> Iterator[list[bytes]]:
         """All keys, in batches. Raises UserError."""

@@ -7,7 +7,8 @@ from typing import Any
 from redraft.cli.client import Reacher
 from redraft.cli.progress import ProgressLine, bar
 from redraft.cli.transfer import report
-from redraft.cli.transfer.changing import Changing, written_keys
+from redraft.cli.transfer.changing import Changing
+from redraft.cli.transfer.command_keys import written_keys
 from redraft.cli.transfer.command_stream import Change
 from redraft.cli.transfer.deadlines import Deadlines
 from redraft.cli.transfer.loading import KEEP, Loading, see_that_it_fits
@@ -50,13 +51,13 @@ class FileImport:
         return result | {"evicted": evictions.has_evicted()}
 
     def _import_aof(self, shards: Shards, loading: Loading) -> dict[str, Any]:
-        saved, deadlines = self._saved, Deadlines()
+        saved, deadlines = self._saved, Deadlines(self._say)
         occupied = occupied_databases(self._reach)
         if occupied & saved.databases:
             self._delete_replaced_keys(shards)
             occupied = occupied_databases(self._reach)
         changing = Changing(self._reach, shards, self._selection, self._say, deadlines=deadlines, protected=occupied)
-        with deadlines.warning_if_broken_off(self._line.say):
+        with deadlines.warning_if_broken_off():
             loading.load((database, deadlines.postpone_record(record)) for database, record in saved.records())
             result = report.of_loading(loading)
             for number, change in enumerate(saved.changes()):

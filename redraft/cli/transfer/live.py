@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
@@ -19,7 +19,8 @@ from redraft.cli.transfer.bookmark import Place
 from redraft.cli.transfer.changing import FIELD_TTLS, Changing
 from redraft.cli.transfer.copy_end import CopyEnd
 from redraft.cli.transfer.cut_over import CutOverError, WritePause
-from redraft.cli.transfer.deadlines import Deadlines
+from redraft.cli.transfer.deadlines import Deadlines, TargetDatabase
+from redraft.cli.transfer.early_expiry import SUSPECT, ExpiryWatch, may_have_passed
 from redraft.cli.transfer.loading import KEEP, REFUSE, REPLACE, Loading, keys_in, see_that_it_fits
 from redraft.cli.transfer.rdb_source import Found
 from redraft.cli.transfer.replay import Replay
@@ -72,6 +73,7 @@ class LiveImport:
         self._line = line
         self._link = ReplicaLink(connect, directory, self._say)
         self._is_asked_to_end = False
+        self._watch = ExpiryWatch()
 
     def _say(self, sentence: str) -> None:
         self._line.say(f"redraft: {sentence}")
@@ -89,9 +91,15 @@ class LiveImport:
         shards = Shards(self._reach)
         evictions = EvictionWatch(shards)
         done = bookmark.find(shards, name)
-        deadlines = Deadlines(name, is_resumed=bool(done))
+
+        def track(database: int, restored: dict[bytes, int]) -> None:
+            changing.track_deadlines(database, restored)
+
+        deadlines = Deadlines(self._say, name, is_resumed=bool(done), on_restore=track)
         if done:
-            start = min(done, key=lambda each: each.offset)._replace(failures=max(each.failures for each in done))
+            failures = max(each.failures + each.suspects for each in done)
+            start = min(done, key=lambda each: each.offset)._replace(failures=failures)
+            self._watch.earliest_ms = min(each.earliest_ms for each in done)
             self._link.go_on(start)
         else:
             see_that_it_fits(self._reach, existing, self._databases(), can_keep=False)
@@ -100,36 +108,41 @@ class LiveImport:
             protected = occupied - self._databases() - {0}
         changing = Changing(
             self._reach, shards, self._selection, self._say, name, [place.offset for place in done],
-            deadlines=deadlines, protected=protected,
+            deadlines=deadlines, protected=protected, watch=self._watch,
         )  # fmt: skip
         self._link.start()
         try:
             if done:
                 bookmark.see_that_it_has_ended(shards, name)
                 self._say("resuming the earlier import; to start over, empty the target first")
-            with deadlines.warning_if_broken_off(self._line.say):
+            with deadlines.warning_if_broken_off():
                 if done:
+                    self._check_field_ttls(start.timed_hashes, cuts_over=pause is not None)
                     snapshot = None
-                    result = report.of_found(Found()) | {"refused": 0, "earlier-failures": start.failures}
+                    result = report.of_found(Found(timed_hashes=start.timed_hashes))
+                    result |= {"refused": 0, "earlier-failures": start.failures}
                     changing.databases |= occupied
                 else:
                     snapshot, result = self._load(shards, existing, deadlines, cuts_over=pause is not None)
-                    start = Place(self._link.id, self._link.began_at, 0, result["refused"])
+                    start = Place(self._link.id, self._link.began_at, 0, result["refused"], snapshot.timed_hashes)
                     changing.databases |= {*snapshot.keys}
                 replay = Replay(self._link, changing, shards, start, self._line)
                 result |= self._replicate(_Replication(shards, changing, replay, deadlines, evictions, snapshot), pause)
         finally:
             self._link.stop()
             self._line.clear()
-        return result | report.of_changing(changing)
+        return result | report.of_changing(changing) | report.of_expiry(self._watch)
+
+    def _check_field_ttls(self, timed_hashes: int, *, cuts_over: bool) -> None:
+        if cuts_over and timed_hashes and not self._selection.drops_field_ttls:
+            raise CutOverError(FIELD_TTLS)
 
     def _load(
         self, shards: Shards, existing: str, deadlines: Deadlines, *, cuts_over: bool
     ) -> tuple[Found, dict[str, Any]]:
         """Import the snapshot, and return its summary and the report so far. Raises UserError."""
         saved = self._take_copy()
-        if cuts_over and saved.found.timed_hashes and not self._selection.drops_field_ttls:
-            raise CutOverError(FIELD_TTLS)
+        self._check_field_ttls(saved.found.timed_hashes, cuts_over=cuts_over)
         loading = Loading(self._reach, shards, existing, self._line, saved.found.keys.total(), saved.part)
         loading.load((database, deadlines.postpone_record(record)) for database, record in saved.records())
         self._link.copy.unlink()
@@ -176,6 +189,8 @@ class LiveImport:
         try:
             with self._ends_when_asked():
                 replay.save_position()
+                if state.snapshot is None:
+                    self._resume_watch(state)
                 self._catch_up(state)
                 if pause is not None:
                     return self._cut_over(state, pause)
@@ -193,6 +208,18 @@ class LiveImport:
             return self._outcome(state.evictions) | {"cut-over": False}
         changing.close()
         return self._outcome(state.evictions)
+
+    def _resume_watch(self, state: _Replication) -> None:
+        """Find the keys that have real deadlines, and apply the writes that may concern keys that are already gone."""
+        for database in sorted(state.changing.databases):
+            with closing(TargetDatabase(self._reach, database)) as target:
+                for keys in target.scan():
+                    state.changing.track_deadlines(database, target.deadlines(keys))
+                    state.replay.tick()
+        if may_have_passed(self._watch.earliest_ms):
+            self._watch.has_unknown_expiries = True
+            state.replay.run_to(self._source.offset())
+            self._watch.has_unknown_expiries = False
 
     def _catch_up(self, state: _Replication) -> None:
         """Work off the backlog, and restore the deadlines that will not pass in the meantime."""
@@ -229,6 +256,8 @@ class LiveImport:
             offset, ends_at = pause.renew(self._link.id)
             state.replay.run_to(offset)
             self._check_no_failures(state.replay)
+            if self._watch.suspects:
+                raise CutOverError(f"{len(self._watch.suspects):,} keys {SUSPECT}")
             if state.changing.commands == applied and time.time() < ends_at:
                 return ends_at
         raise CutOverError("the source accepts writes despite CLIENT PAUSE")

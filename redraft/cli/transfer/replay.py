@@ -28,6 +28,7 @@ class Replay:
         self._shards = shards
         self._line = line
         self._earlier_failures = start.failures
+        self._timed_hashes = start.timed_hashes
         self._changes = Changes(start.database)
         self._stream = CommandStream(link.changes.read, start.offset)
         self._commands = self._stream.commands()
@@ -76,7 +77,8 @@ class Replay:
         self._saved_at = time.monotonic()
 
     def _position(self) -> bytes:
-        return Place(self._link.id, self._stream.offset, self._changes.database, self.failures).encode(self._shards)
+        place = Place(self._link.id, self._stream.offset, self._changes.database, self.failures, self._timed_hashes)
+        return place.encode(self._shards)
 
     def _wait_for_more(self) -> None:
         self._changing.finish()

@@ -7,11 +7,13 @@ from collections.abc import Iterator
 from typing import Any
 
 from redraft.cli.slot_moves import size
-from redraft.cli.transfer.changing import Changing
+from redraft.cli.transfer.changing import NAMED, Changing
+from redraft.cli.transfer.early_expiry import SUSPECT, ExpiryWatch
 from redraft.cli.transfer.loading import Loading
 from redraft.cli.transfer.rdb_source import Found
 from redraft.cli.transfer.saved import Saved
 from redraft.cli.transfer.target_checks import EVICTED
+from redraft.resp.quoting import quoted
 
 
 def of_found(found: Found) -> dict[str, Any]:
@@ -54,9 +56,15 @@ def of_changing(changing: Changing) -> dict[str, Any]:
     }  # fmt: skip
 
 
+def of_expiry(watch: ExpiryWatch) -> dict[str, Any]:
+    """The keys that may be wrong because they expired too early."""
+    names = [f"{quoted(key)} in database {database}" for database, key in sorted(watch.suspects)[:NAMED]]
+    return {"expired-early": len(watch.suspects), "expired-early-keys": names}
+
+
 def is_complete(report: dict[str, Any]) -> bool:
     """Whether the import did everything that was asked."""
-    failures = ("refused", "undone", "earlier-failures", "evicted")
+    failures = ("refused", "undone", "earlier-failures", "evicted", "expired-early")
     return not any(map(report.get, failures)) and report.get("cut-over", True)
 
 
@@ -104,6 +112,9 @@ def _lines(report: dict[str, Any]) -> Iterator[str]:
         if there > here and report.get("cut-over"):
             yield "  a paused source still counts keys that have expired"
     yield from _named(report.get("undone", 0), "commands were not done", report.get("undone-commands", []))
+    if report.get("expired-early"):
+        yield f"{report['expired-early']:,} keys {SUSPECT}"
+        yield from (f"  {name}" for name in report["expired-early-keys"])
     if report.get("earlier-failures"):
         yield f"{report['earlier-failures']:,} keys or commands failed before the import was resumed"
     if report.get("evicted"):

@@ -25,18 +25,22 @@ COMPRESSED = (b"\x1f\x8b", b"BZh", b"\xfd7zXZ", b"\x28\xb5\x2f\xfd", b"PK\x03\x0
 """The magic numbers of gzip, bzip2, xz, zstd and zip."""
 _AOF_PART = re.compile(r"(.+)\.\d+\.(?:base|incr)\.(?:aof|rdb)")
 
+Compare = Callable[[list[Path], Path], str]
+"""Describes how the files of an AOF differ from a dump; returns an empty string if they hold the same data."""
 
-def resolve(path: Path, warn: Callable[[str], None]) -> list[Path]:
+
+def resolve(path: Path, warn: Callable[[str], None], compare: Compare) -> list[Path]:
     """The files of an RDB file, an AOF, a manifest or a directory, in the order to load them. Raises UserError."""
     try:
-        source = _choose(path, warn) if path.is_dir() else path
+        source = _choose(path, warn, compare) if path.is_dir() else path
         files = _files(source)
         for file in files:
             _check_readable(file)
         if source.suffix != MANIFEST:
             _check_complete(source)
         for other in _alternatives(source):
-            if _modified_ns(other) > _modified_ns(source):
+            was_compared = other.parent == path.resolve()
+            if not was_compared and _modified_ns(other) > _modified_ns(source):
                 warn(f"warning: {other} is newer than {source}, which may be stale")
     except OSError as error:
         is_address = re.fullmatch(r"[^/]+:\d+(/\d+)?", str(path))
@@ -45,8 +49,8 @@ def resolve(path: Path, warn: Callable[[str], None]) -> list[Path]:
     return files
 
 
-def _choose(directory: Path, warn: Callable[[str], None]) -> Path:
-    """The only source in a directory, or its multi-part AOF if that is newer than every other source."""
+def _choose(directory: Path, warn: Callable[[str], None], compare: Compare) -> Path:
+    """The only source in a directory, or its AOF if that agrees with the others, or is multi-part and newer."""
     manifests = sorted(directory.glob(f"*{MANIFEST}")) or sorted(directory.glob(f"*/*{MANIFEST}"))
     others = sorted([*directory.glob("*.rdb"), *directory.glob("*.aof")])
     if len(manifests) == 1:
@@ -55,12 +59,17 @@ def _choose(directory: Path, warn: Callable[[str], None]) -> Path:
         for other in others:
             if other in parts or _AOF_PART.fullmatch(other.name):
                 continue
-            if _modified_ns(other) >= _modified_ns(manifest):
+            if _modified_ns(other) < _modified_ns(manifest):
+                warn(f"importing {manifest}, not the older {other}")
+            elif difference := compare(parts, other):
                 raise UserError(
-                    f"redraft: {other} is at least as new as {manifest}, which may be stale: name the one to import"
+                    f"redraft: {other} is at least as new as {manifest}, and {difference}; name the one to import"
                 )
-            warn(f"importing {manifest}, not the older {other}")
         return manifest
+    if not manifests and sorted(other.suffix for other in others) == [".aof", ".rdb"]:
+        aof, dump = sorted(others, key=lambda other: other.suffix)
+        if aof.stat().st_size and not compare([aof], dump):
+            return aof
     candidates = manifests or others
     if not candidates:
         raise UserError(f"redraft: {directory}: the directory has no RDB file, AOF or AOF manifest")

@@ -78,7 +78,7 @@ class KeyWriter:
         elif self._is_empty and key.deadline_ms is None and types.NAMES[key.body[0]] != "stream":
             content = newer.decode_any(key.body, time.time_ns() // 1_000_000)
             if members(content):
-                (command,) = _appending(key.name, content, 0)
+                (command,) = appending(key.name, content, 0)
                 lane.add(database, key.name, command, kind=command[0], makes=True)
         else:
             sealed = restore_payload(key.body)
@@ -102,7 +102,7 @@ class KeyWriter:
                 commands.clear()
                 if lane.is_full:
                     self._target.make_room(lane)
-            commands += _appending(key.name, part, count)
+            commands += appending(key.name, part, count)
             count += members(part)
         if key.deadline_ms is not None:
             commands.append((b"PEXPIREAT", key.name, b"%d" % key.deadline_ms))
@@ -141,7 +141,7 @@ def members(part: Content) -> int:
             return sum(len(node.entries) for node in nodes)
 
 
-def _appending(name: bytes, part: Content, before: int) -> Iterator[Command]:
+def appending(name: bytes, part: Content, before: int) -> Iterator[Command]:
     """The commands that append a part to a key which has `before` members so far."""
     match part:
         case StringContent(data):
