@@ -457,6 +457,7 @@ def test_commands_above_the_level_are_not_called_and_are_executed_where_the_log_
 def test_the_words_of_the_log_are_unknown_to_clients_and_known_to_the_log() -> None:
     words = [each for each in EVERY if each.internal]
     assert {each.name for each in words} == {f"redraft|{name}" for name in INTERNAL}
+    words = [each for each in words if each.name not in ("redraft|reap", "redraft|thresholds")]  # released to clients
     for each in words:
         argv = [*each.name.encode().split(b"|"), *[b"1"] * (abs(each.arity) - 2)]
         assert TABLE.lookup_logged(argv) is each
