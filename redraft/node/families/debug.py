@@ -1,6 +1,7 @@
 """DEBUG: the forms that test suites call (Redis: debug.c).
 
 What would crash the process (SEGFAULT, PANIC …) or shows the inside of Redis's allocator is not offered.
+Subcommands that inspect data read this node's replicas and are never forwarded.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from redraft.keyspace.database import Database
 from redraft.node.session import NO_REPLY, Blocked, Session
 from redraft.node.session_context import SessionContext
 from redraft.node.side import Side
+from redraft.node.slot_map import SHUT
 from redraft.resp.reply import (
     NIL_ARRAY,
     OK,
@@ -32,7 +34,9 @@ from redraft.resp.reply import (
     Status,
     Verbatim,
 )
+from redraft.slots import key_slot
 from redraft.values import codec
+from redraft.values.value import AnyValue
 
 log = logging.getLogger("redraft.node")
 
@@ -106,21 +110,37 @@ def _has_slept(node: Side, session: Session, argv: list[bytes], took_ns: int) ->
         node.observer.on_slow(session, sleeping, argv, took_ns)
 
 
-def _selected(context: SessionContext) -> Database:
-    """The session's database."""
-    database = context.node.shard.keyspace.maybe_database(context.session.database)
+def _has_replica(side: Side) -> bool:
+    return side.loading or side.shard.is_held
+
+
+def _locate(context: SessionContext, key: bytes) -> tuple[Database, int]:
+    """The session's database in the local replica of a key's shard, and that shard's time in ms."""
+    node = context.node.whole
+    place = 0 if node.switch is None else node.slot_map.places[key_slot(key)]
+    if place == SHUT:
+        raise CommandError("TRYAGAIN the key's slot is being migrated")
+    side = node.sides[place]
+    if not _has_replica(side):
+        raise CommandError(f"ERR this node has no replica of shard {place + 1}; send DEBUG to a node that has one")
+    side.visit()  # Updates an idle shard's time.
+    database = side.shard.keyspace.maybe_database(context.session.database)
     if database is None:
         raise CommandError(errors.DB_INDEX_OUT_OF_RANGE)
-    return database
+    return database, side.state_ms
+
+
+def _value(context: SessionContext, key: bytes) -> AnyValue:
+    database, now_ms = _locate(context, key)
+    value = database.get(key, now_ms)
+    if value is None:
+        raise CommandError(errors.NO_SUCH_KEY)
+    return value
 
 
 @_sub("DEBUG OBJECT", 3, summary="Tell about a key's value")
 def object_(context: SessionContext, argv: list[bytes]) -> Any:
-    node = context.node
-    database = _selected(context)
-    value = database.get(argv[2], node.state_ms)
-    if value is None:
-        raise CommandError(errors.NO_SUCH_KEY)
+    value = _value(context, argv[2])
     size = len(codec.encode(value, None)) - 1
     return Status(
         b"Value at:0x%x refcount:%d encoding:%b serializedlength:%d lru:0 lru_seconds_idle:0"
@@ -142,15 +162,24 @@ def loadaof(context: SessionContext, argv: list[bytes]) -> Any:
 
 def _reload(context: SessionContext) -> Any:
     node, session = context.node, context.session
+    pending = list(filter(_has_replica, node.sides))
+    if not pending:
+        return OK
+
+    def flush_next() -> None:
+        pending[-1].stir()
+        pending[-1].flusher.request(on_flushed)
 
     def on_flushed() -> None:
-        if node.replica.reload_keyspace():
-            node.desk.unblock(session, OK)
+        if not _has_replica(pending[-1]) or pending[-1].replica.reload_keyspace():
+            pending.pop()
+        if pending:
+            flush_next()
         else:
-            node.flusher.request(on_flushed)
+            node.desk.unblock(session, OK)
 
     node.desk.block(session, Blocked("reload"))
-    node.flusher.request(on_flushed)
+    flush_next()
     return NO_REPLY
 
 
@@ -163,23 +192,27 @@ def set_active_expire(context: SessionContext, argv: list[bytes]) -> Any:
 @_sub("DEBUG DIGEST", 2, summary="A checksum of all keys and values; equal for equal data")
 def digest(context: SessionContext, argv: list[bytes]) -> Any:
     whole = hashlib.sha1(usedforsecurity=False)
-    keyspace = context.node.shard.keyspace
-    for number, database in keyspace.databases.items():
-        for key in database.keys_from(b""):
-            if database.exists(key, context.node.state_ms):
-                whole.update(b"%d %d " % (number, len(key)) + key + _record(database, key))
-    return Status(whole.hexdigest().encode() if keyspace.statistics()["keys"] else b"0" * 40)
+    is_empty = True
+    for side in filter(_has_replica, context.node.sides):
+        side.visit()  # Updates an idle shard's time.
+        for number, database in side.shard.keyspace.databases.items():
+            for key in database.keys_from(b""):
+                if database.exists(key, side.state_ms):
+                    whole.update(b"%d %d " % (number, len(key)) + key + _record(database, key))
+                    is_empty = False
+    return Status(b"0" * 40 if is_empty else whole.hexdigest().encode())
 
 
 @_sub("DEBUG DIGEST-VALUE", -2, summary="Checksums of the values of keys")
 def digest_value(context: SessionContext, argv: list[bytes]) -> Any:
-    database = _selected(context)
-    return [
-        Status(hashlib.sha1(_record(database, key), usedforsecurity=False).hexdigest().encode())
-        if database.exists(key, context.node.state_ms)
-        else Status(b"0" * 40)
-        for key in argv[2:]
-    ]
+    return [_digest_value(context, key) for key in argv[2:]]
+
+
+def _digest_value(context: SessionContext, key: bytes) -> Status:
+    database, now_ms = _locate(context, key)
+    if not database.exists(key, now_ms):
+        return Status(b"0" * 40)
+    return Status(hashlib.sha1(_record(database, key), usedforsecurity=False).hexdigest().encode())
 
 
 def _record(database: Database, key: bytes) -> bytes:
@@ -191,9 +224,7 @@ def _record(database: Database, key: bytes) -> bytes:
 
 @_sub("DEBUG LISTPACK", 3, summary="Tell whether Redis would hold a key's value in a listpack")
 def listpack(context: SessionContext, argv: list[bytes]) -> Any:
-    value = _selected(context).get(argv[2], context.node.state_ms)
-    if value is None:
-        raise CommandError(errors.NO_SUCH_KEY)
+    value = _value(context, argv[2])
     if objects.encoding(value) != b"listpack":
         raise CommandError("ERR Not a listpack encoded object.")
     return Status(b"Listpack structure printed on stdout")
@@ -201,14 +232,14 @@ def listpack(context: SessionContext, argv: list[bytes]) -> Any:
 
 @_sub("DEBUG HTSTATS", -3, summary="Count the keys of a database, and those with a time to live")
 def htstats(context: SessionContext, argv: list[bytes]) -> Any:
-    keyspace = context.node.shard.keyspace
     number = parse.integer(argv[2])
-    if not 0 <= number < keyspace.limit:
+    if not 0 <= number < context.node.databases():
         raise CommandError("ERR Out of range database")
-    database = keyspace.database(number)
+    keyspaces = [side.shard.keyspace for side in context.node.sides if _has_replica(side)]
+    databases = [each.databases[number] for each in keyspaces if number in each.databases]
     text = (
-        f"[Dictionary HT]\n number of elements: {len(database)}\n"
-        f"[Expires HT]\n number of elements: {len(database.deadlines)}\n"
+        f"[Dictionary HT]\n number of elements: {sum(map(len, databases))}\n"
+        f"[Expires HT]\n number of elements: {sum(len(each.deadlines) for each in databases)}\n"
     )
     return Verbatim("txt", text.encode())
 
