@@ -212,7 +212,10 @@ class Settings:
 
     def ignored(self) -> list[tuple[str, str]]:
         """Options that have no effect and are not at their default, each with the reason; to be told when starting."""
-        return [(o.name, o.inert) for o in OPTIONS if o.inert and self.value(o) != o.default_value]
+        ignored = [(o.name, o.inert) for o in OPTIONS if o.inert and self.value(o) != o.default_value]
+        if self.scan_order == "key" and max(self.initial_shards, self.processes) > 1:
+            ignored.append(("scan-order", "A cluster with several shards always scans by slot."))
+        return ignored
 
     def durability_warnings(self) -> list[str]:
         """Settings under which acknowledged writes are less durable than by default."""

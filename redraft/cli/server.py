@@ -17,7 +17,7 @@ Runs a node: by default a durable one on 127.0.0.1:6379. The options are those o
 precedence over it; conf/redraft.conf explains them all.
 
   --check-config                        say whether a node could start with these options, and do not start it
-  --print-config                        print the value of every option, as a configuration file has it
+  --print-config                        print all options as a configuration file, including passwords
 """
 _EXAMPLES = """
 for example:

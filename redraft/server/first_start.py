@@ -126,8 +126,13 @@ def open_directory(
     if settings.node_id and directory.identity.node_id != settings.node_id:
         directory.close()
         raise UserError(f"redraft: {settings.dir} belongs to node {directory.identity.node_id}, not {settings.node_id}")
-    if known is not None and first is None and settings.initial_shards not in (1, directory.identity.shards):
-        text = "%s is of a cluster of %d shards: initial-shards says nothing to it"
+    default_shards = len(members) if settings.shared_port else 1  # With --processes, one per process.
+    if (
+        known is not None
+        and first is None
+        and settings.initial_shards not in (1, default_shards, directory.identity.shards)
+    ):
+        text = "initial-shards has no effect: %s belongs to an existing cluster of %d shards"
         log.warning(text, settings.dir, directory.identity.shards)
     return directory
 

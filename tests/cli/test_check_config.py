@@ -45,6 +45,23 @@ def test_lower_durability_is_a_warning(redraft: Callable[..., Any], tmp_path: Pa
     assert (f"warning: appendfsync {mode} lowers durability" in result.out) == (mode != "always")
 
 
+@pytest.mark.parametrize(
+    ("options", "ignored"),
+    [
+        ("--scan-order key", []),
+        ("--scan-order key --initial-shards 2", ["scan-order"]),
+        ("--scan-order key --processes 2", ["scan-order"]),
+        ("--replicaof 127.0.0.1 1", ["replicaof"]),
+    ],
+)
+def test_options_without_effect_are_named(
+    redraft: Callable[..., Any], tmp_path: Path, options: str, ignored: list[str]
+) -> None:
+    result = redraft("server", "--dir", tmp_path, *options.split(), "--check-config")
+    assert result.status == 0
+    assert [line.split()[0] for line in result.lines if "has no effect" in line] == ignored
+
+
 def test_a_password_is_not_a_help_flag(redraft: Callable[..., Any]) -> None:
     assert "requirepass -h" in redraft("server", "--requirepass", "-h", "--print-config").lines
 
