@@ -20,8 +20,9 @@ def render(*options: str) -> list[Any]:
 
 
 @pytest.mark.parametrize("name", ["systemd/redraft.service", "kubernetes/redraft.yaml"])
-def test_deployments_require_an_explicit_bootstrap(name: str) -> None:
-    assert "--require-bootstrap yes" in (CONTRIB / name).read_text()
+@pytest.mark.parametrize("option", ["--require-bootstrap yes", "--enable-debug-command no"])
+def test_deployments_use_the_strict_settings(name: str, option: str) -> None:
+    assert option in (CONTRIB / name).read_text()
 
 
 @needs_helm

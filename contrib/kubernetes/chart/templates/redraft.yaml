@@ -120,7 +120,7 @@ spec:
                 set -- --join "$CLUSTER:6379" "$@"
               fi
               exec redraft server --dir /data --bind "${BIND:-*}" --http-port 8080 --rejoin "$CLUSTER:6379" \
-                --announce-address "$HOSTNAME.$CLUSTER-nodes:6379" --require-bootstrap yes \
+                --announce-address "$HOSTNAME.$CLUSTER-nodes:6379" --require-bootstrap yes --enable-debug-command no \
                 --requirepass "$PASSWORD" --cluster-secret "$CLUSTER_SECRET" "$@"
             - redraft
           args: {{ toJson (concat (list "--initial-shards" (toString .Values.shards) "--replicas" (toString .Values.replicas)) .Values.options) }}
