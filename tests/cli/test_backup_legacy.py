@@ -70,7 +70,10 @@ def test_keys_that_moved_to_an_unarchived_shard_stay_at_their_source() -> None:
     cluster, store = old_archive(b"REDRAFT", b"SEAL", b"1")
     sealed_ms = cluster.now_ms
     cluster.write(1, b"REDRAFT", b"DECLINE", b"1", b"9", b"0-99", b"")
-    store.write(SEGMENT, frame(cluster.logs[1]))
+    cluster.write(2)
+    for shard, log in cluster.logs.items():
+        store.write(f"log/{shard}/{1:020d}", frame(log))
+    assert restored(store, partial=True) == {1: cluster.logs[1][:-1], 2: cluster.logs[2]}
     assert (verified(store)[0].until_ms, restored(store)) == (sealed_ms, cluster.state(sealed_ms))
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import secrets
 import time
 from contextlib import suppress
@@ -16,8 +15,9 @@ from redraft.cli.backup.plan import plan_restore
 from redraft.cli.backup.store import Store
 from redraft.errors import RedraftError, UserError
 from support.backup_fakes import Archiver, FakeCluster, MemoryObjects, restored, verified
+from support.tries import tries
 
-SEEDS = int(os.environ.get("REDRAFT_BACKUP_SEEDS", "12"))
+SEEDS = tries(12)
 
 
 def damage(data: dict[str, bytes], random: Random) -> None:

@@ -104,10 +104,11 @@ def test_pruning_deletes_only_what_redraft_wrote(archiver: Archiver, tmp_path: P
     for key in foreign:
         archiver.store.objects.put(key, [b"{}"])
     archiver.store.add(1, FILE, [b"abc"])  # left by an interrupted backup
+    (tmp_path / "files/1/.9.sst-00000000.redraft-part").touch()
     for _ in range(3):
         archiver.upkeep.take()
     assert [key for key in foreign if not (tmp_path / key).exists()] == []
-    assert not list(tmp_path.glob("files/1/9.sst*"))
+    assert not list(tmp_path.glob("files/1/*9.sst*"))
     assert [each.problems for each in verified(archiver.store)] == [[], []]
 
 
@@ -122,3 +123,12 @@ def test_a_failed_copy_leaves_no_file(tmp_path: Path, monkeypatch: pytest.Monkey
     with pytest.raises(UserError, match="No space left"):
         store.add(1, FILE, [b"abc"])
     assert store.objects.sizes("files/") == {}
+
+
+def test_objects_that_the_archiver_deletes_during_an_audit_are_not_lost() -> None:
+    store = Store(objects := MemoryObjects(is_local=False))
+    objects.put("log/1/merged", [b"data"])
+    objects.interfere = lambda key: key == "chains/" and store.delete("log/1/merged")
+    assert store.lost_objects() == []
+    objects.interfere = lambda _: None
+    assert store.lost_objects() == []

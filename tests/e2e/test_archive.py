@@ -4,14 +4,18 @@ stops nobody."""
 from __future__ import annotations
 
 import shutil
+import socket
 import time
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import redis
+import trio
 
 from redraft.cli.offline import moment
+from redraft.server.archive import Archive
 from support.certificates import Authority
 from support.command_line import redraft
 from support.processes import Server
@@ -225,3 +229,22 @@ def test_whoever_leads_next_goes_on_where_the_last_one_ended(tmp_path: Path) -> 
     assert len(list(place.glob("*.json"))) == 1
     assert restored(place, tmp_path / "first", moment_ms, *keys) == [b"old"] * len(keys)
     assert restored(place, tmp_path / "last", last_ms, *keys) == [b"new"] * len(keys)
+
+
+async def test_no_archiver_starts_once_shutdown_has_closed_the_listeners(autojump_clock: object) -> None:
+    node, reactor = Mock(), Mock(pause=trio.sleep)
+    node.settings.tls_cluster = False
+    with socket.socket() as closed:
+        reactor.acceptor.listeners = [Mock(socket=closed, unix=False, tls=False)]
+    archive = Archive(node, reactor)
+    with trio.move_on_after(5):
+        await archive.run()
+    assert archive.status() == "standby"
+
+
+def test_an_archive_that_falls_behind_is_failing_until_it_catches_up() -> None:
+    archive = Archive(Mock(state_us=lambda: 100_000_000), Mock())
+    archive._on_line(b'{"until_ms": 30000}')
+    assert (archive.until_ms, archive.trouble) == (30_000, "the latest restorable time is more than 60 s old")
+    archive._on_line(b'{"until_ms": 99000}')
+    assert (archive.until_ms, archive.trouble) == (99_000, "")

@@ -12,6 +12,9 @@ from typing import Protocol
 from redraft.errors import UserError, reason_of
 from redraft.storage.directory import make_directory, sync_directory
 
+UNFINISHED = ".redraft-part"
+"""The suffix of a file that is still being written."""
+
 
 class StoreError(UserError):
     """The backup location failed. A failed write may have taken effect."""
@@ -83,7 +86,7 @@ class Directory(Objects):
 
     def put(self, key: str, pieces: Iterable[bytes]) -> None:
         with self._access(key) as path:
-            part = path.with_name(f".{path.name}.part")
+            part = path.with_name(f".{path.name}{UNFINISHED}")
             make_directory(path.parent)
             try:
                 with part.open("wb") as file:

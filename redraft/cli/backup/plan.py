@@ -50,6 +50,10 @@ def plan_restore(store: Store, name: str = "", at_ms: int | None = None, *, part
     usable = [each for each in named if at_ms is None or each.time_ms() <= at_ms]
     rejected: list[Coverage] = []
     for covered in _coverage_of(store, backups, usable, at_ms, checksums=True):
+        if at_ms is None and not rejected and _is_ragged(covered):
+            if partial:
+                return _plan(covered, None, is_partial=True)
+            return plan_restore(store, covered.backup.name, covered.until_ms)
         if covered.includes(at_ms) if at_ms is not None else _is_latest(covered, rejected):
             return _plan(covered, at_ms, is_partial=at_ms is None and bool(unreadable))
         rejected.append(covered)
@@ -71,6 +75,12 @@ def _coverage_of(
     # Backups without a chain are judged by the later ones, too.
     needed = [each for each in backups if each in wanted or (wanted and not each.chain and each.name > wanted[0].name)]
     return (each for each in coverage(store, needed, checksums=checksums, horizon_ms=at_ms) if each.backup in wanted)
+
+
+def _is_ragged(covered: Coverage) -> bool:
+    """Whether an intact backup without checkpoints has logs that go beyond its latest restorable time."""
+    last_ms = max(log.time_ms for log in covered.logs.values())
+    return not covered.backup.chain and not covered.problems and last_ms > covered.until_ms
 
 
 def _is_latest(covered: Coverage, newer: list[Coverage]) -> bool:

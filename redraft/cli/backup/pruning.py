@@ -1,8 +1,8 @@
 """Removing old backups, and the files and log segments that only they need.
 
 An object is deleted only with proof that redraft wrote it: a manifest names it, its name contains the random id of one
-of this cluster's chains, or its name and its checksummed contents agree. Manifests go first and heads last, so an
-interrupted run leaves no broken backup and the next run can finish the job.
+of this cluster's chains or redraft's suffix for unfinished files, or its name and its checksummed contents agree.
+Manifests go first and heads last, so an interrupted run leaves no broken backup and the next run can finish the job.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import re
 from collections.abc import Iterator
 
 from redraft.cli.backup import legacy
+from redraft.cli.backup.objects import UNFINISHED
 from redraft.cli.backup.records import Backup
 from redraft.cli.backup.segments import batches, segments_in
 from redraft.cli.backup.store import CHAINS, FILES, LOG, Store, file_key
@@ -68,7 +69,8 @@ def _file_keys(backups: list[Backup]) -> set[str]:
 def _unused_files(store: Store, kept: list[Backup], removed: list[Backup]) -> Iterator[str]:
     named = _file_keys(removed)
     for key in sorted(store.objects.sizes(FILES).keys() - _file_keys(kept)):
-        if key in named or ((name := _IMAGE_FILE.fullmatch(key)) and store.checksum(key) == int(name[1], 16)):
+        name = _IMAGE_FILE.fullmatch(key)
+        if key in named or key.endswith(UNFINISHED) or (name and store.checksum(key) == int(name[1], 16)):
             yield key
 
 

@@ -12,6 +12,7 @@ log/1/FIRST[-LAST]-CHAIN-NONCE      a segment of shard 1's log (`segments`)
 from __future__ import annotations
 
 import calendar
+import os
 import re
 import time
 import zlib
@@ -25,7 +26,7 @@ from msgspec import structs
 
 from redraft.archive_location import parse_location
 from redraft.cli.backup.bucket import Bucket
-from redraft.cli.backup.objects import Directory, MissingError, Objects
+from redraft.cli.backup.objects import UNFINISHED, Directory, MissingError, Objects
 from redraft.cli.backup.records import FORMAT, Backup, Head, frame, frames
 from redraft.cli.scratch import scratch
 from redraft.errors import DamagedDataError, UserError
@@ -76,6 +77,8 @@ class Store:
         self.objects, self.name = objects, objects.name
         self._expected: dict[str, int] = {}
         """The sizes of the objects that this process has written, or seen in `lost_objects`."""
+        self._deleted: set[str] = set()
+        """What this process has deleted since the last call of `lost_objects`."""
 
     def read(self, key: str) -> bytes:
         """An object's bytes. Raises MissingError."""
@@ -92,20 +95,21 @@ class Store:
 
     def delete(self, key: str) -> None:
         """Delete an object."""
-        self._expected.pop(key, None)
+        self._deleted.add(key)
         self.objects.delete(key)
-        self._expected.pop(key, None)  # a concurrent listing may have seen it
 
     def lost_objects(self) -> list[str]:
         """The objects that something else has deleted or truncated since the last call. Only lists the location."""
         before = self._expected.copy()
         found = {key: size for each in ("", FILES, LOG, CHAINS) for key, size in self.objects.sizes(each).items()}
-        lost = [key for key, size in before.items() if found.get(key, -1) < size and key in self._expected]
-        for key in lost:
-            self._expected.pop(key, None)
+        deleted = self._deleted.copy()  # other threads write and delete during the listing
+        self._deleted -= deleted
+        lost = [key for key, size in before.items() if found.get(key, -1) < size and key not in deleted]
         for key in found.keys() - before.keys():
-            if not key.endswith((".part", ".head", ".lock")):
+            if not key.endswith((UNFINISHED, ".head", ".lock")):
                 self._expected.setdefault(key, found[key])
+        for key in (*lost, *deleted):
+            self._expected.pop(key, None)
         return lost
 
     def catalog(self) -> Catalog:
@@ -197,7 +201,8 @@ def opened(location: str, *, create: bool = False, keep_downloads: bool = False)
     except OptionError as error:
         raise UserError(f"redraft: {error}", exit_code=2) from None
     if isinstance(parsed, Path):
-        yield Store(Directory(parsed, create=create))
+        path = parsed if os.path.exists(parsed) else Path(os.path.expanduser(parsed))  # shells leave --to=~/x alone
+        yield Store(Directory(path, create=create))
     else:
         with scratch("s3") as directory:
             yield Store(Bucket(parsed, directory, keep_downloads=keep_downloads))
