@@ -27,7 +27,7 @@ from redraft.cli.client import (
 )
 from redraft.cli.parser import Parser
 from redraft.cli.progress import ProgressLine
-from redraft.cluster.invitation import MOST_REPLICAS
+from redraft.cluster.invitation import MOST_REPLICAS, SHARED_PORT
 from redraft.errors import UserError
 from redraft.ids import MOST_SHARDS
 
@@ -102,6 +102,7 @@ def create(addresses: list[str], shards: int, replicas: int, password: str, tls:
         for address in addresses:  # all nodes must answer before the first is told to found the cluster
             nodes.append(_wait_for_node(address, password, tls))
             password = password or nodes[-1].password
+            _refuse_shared_port(nodes[-1], address)
         for number, (node, address) in enumerate(zip(nodes, addresses, strict=True), 1):
             try:
                 node("REDRAFT", "FOUND", str(number), members, str(shards), str(replicas))
@@ -111,6 +112,15 @@ def create(addresses: list[str], shards: int, replicas: int, password: str, tls:
         for node in nodes:
             node.close()
     _wait_for_leaders(addresses[0], password, tls)
+
+
+def _refuse_shared_port(node: NodeClient, address: str) -> None:
+    """Raise UserError if several processes share the address. FOUND without arguments changes nothing."""
+    try:
+        node("REDRAFT", "FOUND")
+    except RefusedError as error:
+        if SHARED_PORT in str(error).split():
+            raise UserError(f"{error} ({address})", exit_code=4) from error
 
 
 def _wait_for_node(address: str, password: str, tls: Tls | None) -> NodeClient:

@@ -12,6 +12,8 @@ from redraft.ids import MOST_SHARDS, NodeId
 
 ARITY = 6
 MOST_REPLICAS = 9
+SHARED_PORT = "SHAREDPORT"
+"""The error code for FOUND or INVITE, with any arguments, at a port that several waiting processes share."""
 
 
 class Invitation(NamedTuple):

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import trio
 
-from redraft.cluster.invitation import Call, Invitation, read_call, read_invitation
+from redraft.cluster.invitation import SHARED_PORT, Call, Invitation, read_call, read_invitation
 from redraft.commands import errors
 from redraft.errors import CommandError
 from redraft.node.families.connection import REDIS_VERSION
@@ -84,25 +84,25 @@ class _Waiting:
             if refusal is not None:
                 send_and_close(sock, b"" if listener.tls else refusal)
             else:
-                nursery.start_soon(self._serve, sock, listener.tls)
+                nursery.start_soon(self._serve, sock, listener)
 
-    async def _serve(self, sock: socket.socket, tls: bool) -> None:
+    async def _serve(self, sock: socket.socket, listener: Listener) -> None:
         """Answer one client until it goes."""
         self._clients += 1
         near: ByteSocket = sock
         try:
-            if tls:
+            if listener.tls:
                 near = over_tls = TlsSocket(sock, self._certificates.server, server_side=True)
                 await shake(over_tls)
             async with Stream(near) as stream:
-                await self._answer(stream)
+                await self._answer(stream, is_shared=listener.shared)
         except OSError as error:
             log.debug("a client has gone: %s", error)
         finally:
             near.close()
             self._clients -= 1
 
-    async def _answer(self, stream: Stream) -> None:
+    async def _answer(self, stream: Stream, *, is_shared: bool) -> None:
         parser = RequestParser(Limits(max_bulk_bytes=1 << 20, query_buffer_limit=1 << 21))
         password = self._settings.requirepass
         is_in, protocol = not password, 2
@@ -112,7 +112,7 @@ class _Waiting:
                 is_in = is_in or (argv[0].upper() in LETS_IN and password in argv[1:])
                 if argv[0].upper() == b"HELLO" and is_in and argv[1:2] in ([b"2"], [b"3"]):
                     protocol = int(argv[1])
-                answer = self._reply(argv, is_in=is_in, protocol=protocol)
+                answer = self._reply(argv, is_in=is_in, protocol=protocol, is_shared=is_shared)
                 await stream.send_all(encode(answer.reply, protocol))
                 if self.invitation is not None:
                     self.told.set()
@@ -121,7 +121,7 @@ class _Waiting:
             if parser.error is not None:
                 return
 
-    def _reply(self, argv: list[bytes], *, is_in: bool, protocol: int) -> _Answer:
+    def _reply(self, argv: list[bytes], *, is_in: bool, protocol: int, is_shared: bool) -> _Answer:
         name = argv[0].upper()
         if name == b"QUIT":
             return _Answer(OK, closes=True)
@@ -134,6 +134,10 @@ class _Waiting:
         if name == b"PING":
             return _Answer(argv[1] if len(argv) > 1 else PONG)
         read = _READ.get(b" ".join(argv[:2]).upper())
+        if read is not None and is_shared:  # Only the process that accepted this connection would join.
+            port = self._settings.shared_port
+            advice = f"name each process by its own port: {port + 1}, {port + 2} and so on"
+            return _Answer(CommandError(f"{SHARED_PORT} several processes share port {port}; {advice}"))
         if read is not None and self.invitation is None:
             try:
                 self.invitation = read(argv)

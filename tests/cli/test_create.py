@@ -38,7 +38,7 @@ def test_a_node_that_is_still_starting_is_waited_for_but_not_for_ever(monkeypatc
     refused, node = UserError("redraft: no node answers at a:1", exit_code=NO_ANSWER), Mock(password="")
     monkeypatch.setattr(create, "reach", Mock(side_effect=[refused, refused, node]))
     create.create(["a:1"], 1, 3, "", None)
-    node.assert_called_once_with("REDRAFT", "FOUND", "1", "1=a:1", "1", "3")
+    node.assert_called_with("REDRAFT", "FOUND", "1", "1=a:1", "1", "3")
     monkeypatch.setattr(create, "reach", Mock(side_effect=refused))
     with pytest.raises(UserError, match="no node answers at a:1"):
         create.create(["a:1"], 1, 3, "", None)

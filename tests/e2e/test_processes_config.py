@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from redraft.settings import Settings
+from support.command_line import redraft, told
 from support.processes import Connection, Server, free_port
 from support.real_cluster import PATIENCE_SECONDS, eventually
 
@@ -60,6 +61,21 @@ def test_processes_share_readiness_and_configuration(tmp_path: Path) -> None:
         saved = Settings.from_command_line([str(config)])
         assert (saved.requirepass, saved.processes, saved.port, saved.dir) == (b"new", 2, port, str(server.directory))
         assert server.stop() == 0
+
+
+def test_waiting_processes_must_be_named_by_their_own_ports(tmp_path: Path) -> None:
+    port = free_port(3)
+    shared, *own = (f"127.0.0.1:{port + number}" for number in range(3))
+    server = Server(tmp_path, "--port", str(port), "--processes", "2", "--await-cluster", "--cluster-secret", "s")
+    try:
+        eventually(lambda: server.output.count("waiting until redraft cluster create") == 2)
+        assert "SHAREDPORT" in str(replies(port, f"REDRAFT INVITE {own[0]}")[0])
+        status, text = redraft("cluster", "create", own[0], shared)
+        assert (status, f"own port: {port + 1}" in text) == (4, True)
+        assert told("cluster", "create", *own)["nodes"] == own, "the refusal left every process waiting"
+        assert replies(port, "SET k v") == [b"OK"]
+    finally:
+        server.stop()
 
 
 def test_the_server_fails_when_no_process_can_start(tmp_path: Path) -> None:
