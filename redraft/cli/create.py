@@ -69,7 +69,8 @@ def run(words: list[str]) -> int:
         )
     create(addresses, options.shards, replicas, options.password, tls_of(parser, options))
     if options.json:
-        print(json.dumps({"nodes": addresses, "shards": options.shards, "replicas": replicas}))
+        placed = len(addresses) if options.shards == 1 else min(replicas, len(addresses))
+        print(json.dumps({"nodes": addresses, "shards": options.shards, "replicas": placed}))
     else:
         parts = "one shard" if options.shards == 1 else f"{options.shards} shards"
         print(f"a cluster of {len(addresses)} nodes and {parts}; try: redraft shards -a {addresses[0]}")

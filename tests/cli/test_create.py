@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import socket
 import ssl
 from unittest.mock import Mock
@@ -70,3 +71,12 @@ def test_only_a_node_that_is_not_there_yet_is_waited_for(
     with pytest.raises(UserError) as raised:
         create.create(["a:1"], 1, 3, "", Tls())
     assert (raised.value.exit_code, bool(waited)) == (NO_ANSWER, is_waited_for)
+
+
+@pytest.mark.parametrize(("nodes", "shards", "replicas"), [(1, 1, 1), (5, 1, 5), (2, 4, 2), (5, 4, 3)])
+def test_json_reports_the_actual_replica_count(
+    nodes: int, shards: int, replicas: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(create, "create", Mock())
+    create.run(["create", *(f"127.0.0.1:{n + 1}" for n in range(nodes)), "--shards", str(shards), "--json"])
+    assert json.loads(capsys.readouterr().out)["replicas"] == replicas
