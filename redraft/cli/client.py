@@ -13,11 +13,11 @@ import select
 import socket
 import ssl
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from typing import Any, NamedTuple, Protocol
 
-from redraft.addresses import parse_endpoints, split_address, with_port
+from redraft.addresses import is_url, parse_endpoints, split_address, with_port
 from redraft.errors import UserError
 from redraft.resp.client import NOTHING, BadReplyError, ErrorReply, ReplyReader
 from redraft.shard.entry import pack
@@ -31,6 +31,7 @@ MOST_LOST = 3
 """When this many nodes were lost during one command, it is sent to no other: the command may be the cause."""
 PASSWORD_VARIABLE = "REDISCLI_AUTH"
 """The same variable as redis-cli's. Other users of the machine can see arguments, but not the environment."""
+PASSWORD_HINT = f"unlike in redis-cli, -a names a node; for a password, set {PASSWORD_VARIABLE} or use --password"
 
 
 NO_ANSWER = 3
@@ -46,8 +47,25 @@ class MismatchError(UserError):
     wait does not help."""
 
 
+class UnresolvedError(UserError):
+    """None of the host names that were tried can be resolved."""
+
+
+@contextmanager
+def hide_unresolved() -> Iterator[None]:
+    """Keep an unresolvable value of -a out of the error message, since redis-cli users put their password there."""
+    try:
+        yield
+    except UnresolvedError as error:
+        raise UserError(
+            f"redraft: no node answers: the host name cannot be resolved ({PASSWORD_HINT})", exit_code=error.exit_code
+        ) from None
+
+
 def _no_answer(text: str, cause: Exception) -> UserError:
     """The error for a connection that has failed."""
+    if isinstance(cause, socket.gaierror):
+        return UnresolvedError(text, exit_code=NO_ANSWER)
     is_broken_off = isinstance(cause, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError)
     is_mismatch = isinstance(cause, ssl.SSLError | BadReplyError) and not is_broken_off
     return (MismatchError if is_mismatch else UserError)(text, exit_code=NO_ANSWER)
@@ -120,7 +138,7 @@ class NodeClient:
             if context is not None:
                 self._socket = context.wrap_socket(self._socket, server_hostname=host)
         except UnicodeError as error:
-            raise UserError(f"redraft: '{host}' is no name of a host", exit_code=2) from error
+            raise UnresolvedError(f"redraft: '{host}' is not a valid host name", exit_code=2) from error
         except OSError as error:
             raise _no_answer(f"redraft: no node answers at {address}: {error.strerror or error}", error) from error
         self.password = password
@@ -199,6 +217,10 @@ class NodeAddresses(argparse.Action):
         try:
             self._store(options, [values] if isinstance(values, str) else values)
         except ValueError as error:
+            if flag == "-a" and not any(map(is_url, values.split(","))):
+                raise UserError(
+                    f"redraft: the value of -a is not HOST:PORT or a redis:// URL ({PASSWORD_HINT})", exit_code=2
+                ) from None
             raise UserError(f"redraft: {error}", exit_code=2) from None
 
     def _store(self, options: argparse.Namespace, words: list[str]) -> None:
@@ -271,16 +293,17 @@ def reach(addresses: str, password: str, tls: Encryption | None, told: set[str] 
         except UserError as error:
             if error.exit_code != NO_ANSWER or len(each) == 1:
                 raise
-            dead.append(str(error))
+            dead.append(error)
             continue
         told = set() if told is None else told
-        for text in dead:
+        for text in map(str, dead):
             if text not in told:
                 print(text, file=sys.stderr)
-        told |= {*dead}
+        told |= {*map(str, dead)}
         node.wait(TIMEOUT_SECONDS)
         return node
-    raise UserError("\n".join(dead), exit_code=NO_ANSWER)
+    kind = UnresolvedError if all(isinstance(error, UnresolvedError) for error in dead) else UserError
+    raise kind("\n".join(map(str, dead)), exit_code=NO_ANSWER)
 
 
 class Reacher:
@@ -299,7 +322,8 @@ class Reacher:
         """A connection to the node of an address, or to one of those named. Raises UserError."""
         named = _listed(self.addresses)
         others = [each for each in self._others if each not in named]
-        node = reach(address or ",".join(named + others), self._password, self._tls, self._told)
+        with nullcontext() if address or self._others else hide_unresolved():
+            node = reach(address or ",".join(named + others), self._password, self._tls, self._told)
         self._password = node.password
         if not address:
             with suppress(RefusedError):

@@ -26,6 +26,7 @@ from redraft.cli.client import (
     RefusedError,
     Tls,
     add_node_options,
+    hide_unresolved,
     pairs,
     reach,
     tls_of,
@@ -311,7 +312,9 @@ def _asking(node: NodeClient, tls: Tls | None) -> Callable[[str], NodeClient]:
 def _health(options: argparse.Namespace, tls: Tls | None) -> int:
     """Say in a line how the cluster is; the exit status says it too."""
     try:
-        with reach(options.node_address, options.password, tls) as node:
+        with hide_unresolved():
+            node = reach(options.node_address, options.password, tls)
+        with node:
             seen = survey_here(node) if options.here else _survey(node, tls)
         nodes, state, wrong, line = seen.nodes, seen.state, seen.wrong, seen.in_a_line()
         warnings = seen.warnings

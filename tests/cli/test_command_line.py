@@ -34,9 +34,9 @@ MISTAKES = [
     (("server", "--initial-cluster", "2=a:1", "--node-id", "1"), "initial-cluster has no node 1"),
     (("server", "--initial-cluster", "2=a:1"), "say with --node-id which node of initial-cluster this one is"),
     (("server", "--join", "a:1", "--initial-cluster", "1=a:1"), "only one of them"),
-    (("members", "-a", "127.0.0.1:72638"), "'127.0.0.1:72638' is not HOST:PORT"),
-    (("status", "-a", "localhost:"), "'localhost:' is not HOST:PORT"),
-    (("status", "-a", "7001"), "'7001' is not HOST:PORT"),
+    (("members", "--node-address", "127.0.0.1:72638"), "'127.0.0.1:72638' is not HOST:PORT"),
+    (("status", "--node-address", "localhost:"), "'localhost:' is not HOST:PORT"),
+    (("status", "--node-address", "7001"), "'7001' is not HOST:PORT"),
     (("restart",), "there is no command 'restart'"),
 ]
 

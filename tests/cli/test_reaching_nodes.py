@@ -203,3 +203,16 @@ def test_when_the_node_that_was_asked_dies_the_next_one_is_asked(
         assert [shard["slots"] for shard in table["shards"]] == slots
     finally:
         server.kill()
+
+
+@pytest.mark.parametrize("secret", ["hunter2", "hunter2,x", "hunter2:12", "hunter2:x", "x/hunter2", "x@hunter2"])
+@pytest.mark.parametrize("failure", [socket.gaierror(), UnicodeError()])
+def test_a_password_given_to_the_address_flag_is_not_echoed(
+    redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, secret: str, failure: Exception
+) -> None:
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=failure))
+    for line in ("status", "health", "health --json", "changes", "top", "check perf"):
+        done = redraft(*line.split(), "-a", secret)
+        assert done.status != 0
+        assert PASSWORD_VARIABLE in done.out + done.err
+        assert "hunter2" not in done.out + done.err
