@@ -13,17 +13,14 @@ from __future__ import annotations
 
 import sys
 import time
-from itertools import count
 from typing import Any
 
 from redraft.cli.argument_types import non_negative
 from redraft.cli.client import NO_ANSWER, NodeClient, Reacher, RefusedError, add_node_options, maps, pairs, tls_of
 from redraft.cli.offline import json_bytes, moment, print_json, words
 from redraft.cli.parser import Parser
-from redraft.cli.slot_moves import read_ranges
-from redraft.cli.versions import read_shards, upgrade_needed
+from redraft.cli.read_barrier import catch_up, shard_status
 from redraft.errors import UserError
-from redraft.slots import in_ranges, key_slot
 
 BLOCK_MS = 5000
 AGAIN_SECONDS = 0.5
@@ -47,7 +44,7 @@ def run(arguments: list[str]) -> int:
     options = parser.parse_args(arguments)
     reach = Reacher(options.node_address, options.password, tls_of(parser, options))
     with _reach_replica(reach, options.shard) as first_node:
-        first = _start(first_node, options.shard, options.first, follow=options.follow)
+        first = _start(reach, first_node, options.shard, options.first, follow=options.follow)
     node: NodeClient | None = None
     last: list[Any] | None = None
     is_there, has_caught_up = True, False
@@ -73,24 +70,14 @@ def run(arguments: list[str]) -> int:
         if not found and not options.follow:
             if has_caught_up:
                 return 0
-            _catch_up(node, options.shard)
+            catch_up(reach, node, options.shard)
             has_caught_up = True
-
-
-def _status(node: NodeClient, shard: int) -> dict[str, Any]:
-    """A shard's row of REDRAFT SHARDS. Raises UserError."""
-    rows = {row["id"]: row for row in read_shards(node)}
-    if not rows:
-        raise upgrade_needed(node, f"redraft: the version at {node.address} does not support changes")
-    if shard not in rows:
-        raise UserError(f"redraft: there is no shard {shard}; the shards are 1 to {len(rows)}", exit_code=4)
-    return rows[shard]
 
 
 def _reach_replica(reach: Reacher, shard: int) -> NodeClient:
     """Connect to a node that holds the shard, preferring the one that was named. Raises UserError."""
     node = reach()
-    if _status(node, shard)["applied-index"] is not None:
+    if shard_status(node, shard)["applied-index"] is not None:
         return node
     with node:
         table = pairs(node("REDRAFT", "TABLE"))
@@ -98,23 +85,12 @@ def _reach_replica(reach: Reacher, shard: int) -> NodeClient:
     return reach(",".join(row["address"] for row in maps(table["nodes"]) if row["id"] in replicas))
 
 
-def _catch_up(node: NodeClient, shard: int) -> None:
-    """Wait until the node has the shard's acknowledged writes, by a linearizable read. Raises UserError."""
-    if not (slots := in_ranges(read_ranges([_status(node, shard)["slots"].encode()]))):
-        return
-    keys = (b"%d" % number for number in count())
-    try:
-        node("EXISTS", next(key for key in keys if key_slot(key) in slots))
-    except RefusedError as error:
-        raise UserError(f"{error}; the log at {node.address} may lack the latest changes", exit_code=4) from error
-
-
-def _start(node: NodeClient, shard: int, first: int, *, follow: bool) -> str:
+def _start(reach: Reacher, node: NodeClient, shard: int, first: int, *, follow: bool) -> str:
     """The first FROM argument; `first` is 0 if none was given. Raises UserError if it is beyond the log."""
     if not first:
         return str(_end(node, shard)) if follow else "-"
     if first > _end(node, shard):
-        _catch_up(node, shard)
+        catch_up(reach, node, shard)
         if first > (end := _end(node, shard)):
             raise UserError(
                 f"redraft: --from {first} is beyond the log of shard {shard}, which ends at entry {end - 1}; the index"
@@ -143,7 +119,7 @@ def _has(node: NodeClient, shard: int, last: list[Any]) -> bool:
 
 def _end(node: NodeClient, shard: int) -> int:
     """The index that the next entry of a shard will have."""
-    return int(_status(node, shard)["commit-index"]) + 1
+    return int(shard_status(node, shard)["commit-index"]) + 1
 
 
 def _show(index: int, time_ms: int, commands: list[list[Any]], *, as_json: bool) -> None:

@@ -87,7 +87,7 @@ def test_a_replica_is_found_and_must_be_up_to_date(
 
     def isolated_replica(*words: str) -> Any:
         if words[0] == "EXISTS":
-            raise RefusedError("redraft: CLUSTERDOWN")
+            raise RefusedError("redraft: CLUSTERDOWN", exit_code=4)
         if words[1] == "SHARDS":
             return [[b"id", 1, b"applied-index", 3, b"slots", b"0-99"]]
         return [change(3, b"1")] if words[4] == "-" else []
