@@ -50,7 +50,14 @@ from redraft.cli.slot_moves import (
 )
 from redraft.cli.survey import NO_LEADER, NO_MAJORITY, STATUSES, Survey, members, survey, survey_here
 from redraft.cli.tables import lines_of
-from redraft.cli.versions import is_unsupported, read_shards, read_table, require_sharding, upgrade_needed
+from redraft.cli.versions import (
+    is_unsupported,
+    read_shards,
+    read_table,
+    require_sharding,
+    upgrade_needed,
+    warn_of_eviction,
+)
 from redraft.errors import UserError
 
 SHOWN_OF_ASKED = (
@@ -170,6 +177,8 @@ def run(name: str, words: list[str]) -> int:
                 answer = _look(name, node, options, tls)
         else:
             with AnyNode(again) as cluster:
+                if name in ("move", "split", "merge", "rebalance"):
+                    warn_of_eviction(cluster)
                 answer = _change(name, cluster, again, options)
     except RefusedError as error:
         if is_unsupported(error):

@@ -6,12 +6,13 @@ return today's shape for every release. Where that is impossible, the error name
 
 from __future__ import annotations
 
+import sys
 from contextlib import suppress
 from typing import Any
 
 from redraft.cli.client import Asked, RefusedError, maps, pairs
 from redraft.errors import UserError
-from redraft.levels import NEWEST
+from redraft.levels import NEWEST, USAGE_HISTORY
 
 Row = dict[str, Any]
 
@@ -72,6 +73,17 @@ def upgrade_needed(node: Asked, problem: str) -> UserError:
     nodes = read_table(node)["nodes"]
     older = ", ".join(f"node {each['id']} at {each['address']}" for each in nodes if each["level"] < NEWEST)
     return UserError(f"{problem}; upgrade {older}" if older else problem, exit_code=4)
+
+
+def warn_of_eviction(node: Asked) -> None:
+    """Warn before migrating slots of a cache if older nodes, which count migrating keys twice, could evict keys."""
+    with suppress(RefusedError):  # The migration itself reports a node that refuses commands.
+        if all(each["level"] >= USAGE_HISTORY for each in read_table(node)["nodes"]):
+            return
+        config = pairs(node("CONFIG", "GET", "maxmemory*"))
+        if config["maxmemory"] != "0" and config["maxmemory-policy"] != "noeviction":
+            problem = "redraft: warning: older versions count migrating keys twice and may evict keys"
+            print(upgrade_needed(node, problem), file=sys.stderr)
 
 
 def _read_if_supported(node: Asked, subcommand: str) -> list[Row] | None:
