@@ -127,7 +127,8 @@ def _restore(options: argparse.Namespace, path: Path, *, dry_run: bool = False) 
             with _undone_on_failure(path):
                 restore(path, config.conf, config.entries, shards)
     for shard, time_ms in times.items():
-        lines.append(f"shard {shard} is as of {moment(time_ms)}" if time_ms else f"shard {shard} had no writes yet")
+        empty = "has no restorable writes" if plan.is_partial else "had no writes yet"
+        lines.append(f"shard {shard} is as of {moment(time_ms)}" if time_ms else f"shard {shard} {empty}")
     until = moment(covered.until_ms if options.at is None else min(options.at, covered.until_ms))
     if plan.is_partial:
         lines += [*covered.problems, f"partial restore: nothing is known of what came after {until} in some shards"]

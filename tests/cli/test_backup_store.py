@@ -58,6 +58,13 @@ def test_a_damaged_log_fails_verify_and_restore(archiver: Archiver, tmp_path: Pa
     assert restored(archiver.store, partial=True)[1] == cluster.logs[1]
 
 
+def test_a_time_before_the_backup_of_an_empty_cluster_is_refused(archiver: Archiver, tmp_path: Path) -> None:
+    (backup,) = archiver.store.catalog().backups
+    assert told("backup", "list", tmp_path)["restorable-from"] == moment(backup.complete_ms)
+    with pytest.raises(UserError, match=f"later restorable time is {moment(backup.complete_ms)}"):
+        restored(archiver.store, backup.complete_ms - 1)
+
+
 def test_a_time_in_a_gap_is_refused_with_both_neighbours(archiver: Archiver) -> None:
     cluster, before_ms = archiver.cluster, archiver.until_ms
     cluster.write(1)

@@ -113,8 +113,8 @@ class Backup(msgspec.Struct, frozen=True):
         return sum(shard.size() for shard in self.shards)
 
     def time_ms(self) -> int:
-        """The time of the newest entry in any image."""
-        return max(shard.time_ms for shard in self.shards)
+        """The time of the newest entry in any image, or the start of the backup if nothing was written yet."""
+        return max(shard.time_ms for shard in self.shards) or self.complete_ms
 
     def all_files(self) -> Iterator[tuple[int, File]]:
         """Each file with its shard; 0 is the config group."""
