@@ -94,6 +94,8 @@ class Turns:
         """When the present turn is over."""
         self.resting: dict[Session, None] = {}
         """The sessions that have had their turn and wait for the next, in order."""
+        self._paused: dict[Session, bool] = {}
+        """The sessions under backpressure, and whether each has missed a turn."""
 
     def begin(self) -> None:
         """Begin a session's turn."""
@@ -141,11 +143,22 @@ class Turns:
 
     def rests(self, session: Session) -> bool:
         """Whether a session waits for its next turn."""
+        return session in self.resting or self._paused.get(session, False)
+
+    def pause(self, session: Session) -> None:
+        """Give a session no further turn until `unpause`."""
+        self._paused.setdefault(session, False)
+
+    def unpause(self, session: Session) -> bool:
+        """End a pause, if any. Returns whether the session has work for the next tick."""
+        if self._paused.pop(session, False) and (session.backlog or session.unread):
+            self.rest(session)
         return session in self.resting
 
     def forget(self, session: Session) -> None:
         """A session is gone."""
         self.resting.pop(session, None)
+        self._paused.pop(session, None)
         session.unread.clear()
 
     def check_input(self, session: Session) -> None:
@@ -165,7 +178,7 @@ class Turns:
     def feed(self, session: Session, data: bytes) -> None:
         """Parse what a session has sent, and look at it, piece by piece, for a turn."""
         session.unread.append(memoryview(data))
-        if session not in self.resting:
+        if not self.rests(session):
             self.begin()
             self.go_on_reading(session)
 
@@ -194,6 +207,9 @@ class Turns:
         ends_ns = self._clock.monotonic_ns() + ROUND_NS
         for session in list(self.resting):
             del self.resting[session]
+            if session in self._paused:
+                self._paused[session] = True
+                continue
             self._desk.resume(session)
             if session.out or session.close_after_reply:
                 self._desk.outgoing[session] = None

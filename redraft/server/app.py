@@ -344,6 +344,7 @@ class App:
             rounds += 1
             supervisor.tell("STOPPING=1" if reactor.stopping else "WATCHDOG=1")
             reactor.close_idle()
+            reactor.writer.backpressure.release_stalled()
             self._maybe_raise_format()
             if rounds % RETENTION_EVERY == 0:
                 node.log_retention.enforce_byte_limit()

@@ -14,6 +14,7 @@ from itertools import islice
 from redraft.node.node import Node
 from redraft.node.session import Session
 from redraft.resp.budget import GUARANTEED_BYTES
+from redraft.server.backpressure import Backpressure
 from redraft.server.connection import AGAIN, Connection
 
 log = logging.getLogger("redraft.server")
@@ -37,6 +38,7 @@ class Writer:
         self._wake = wake
         self._epoll = epoll
         self._close = close
+        self.backpressure = Backpressure(node.turns, node.limits.replies, node.clock, wake)
         self._backlogged: set[Session] = set()
         """The clients that may have more than `GUARANTEED_BYTES` unsent."""
         self._unchecked_bytes = 0
@@ -103,6 +105,7 @@ class Writer:
         self.watch(connection, connection.watching | select.EPOLLOUT)
         self.check_output_limit(connection)
         if connection.unsent_bytes > GUARANTEED_BYTES:
+            self.backpressure.on_queued(connection.session, connection.unsent_bytes)
             self._backlogged.add(connection.session)
             self._unchecked_bytes += len(data)
             if self._unchecked_bytes >= CHECK_BYTES:
@@ -135,6 +138,7 @@ class Writer:
             return
         self._node.statistics.output_bytes += sent
         connection.unsent_bytes -= sent
+        self.backpressure.on_sent(connection.session, connection.unsent_bytes)
         while sent:
             size = len(unsent[0])
             if sent < size:
