@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from redraft.ids import GroupId
 from redraft.node.desk import Desk
 from redraft.node.session import Segment, Session
@@ -13,6 +15,8 @@ MIN_REPLY_LIMIT_BYTES = 8 << 20
 """A full node still answers reads up to this size."""
 REPLY_COPIES = 8
 """Free memory needed per byte of a reply: it is copied to be encoded, forwarded and sent, and others wait unsent."""
+RESERVE_DIVISOR = 16
+"""Large writes leave this fraction of the capacity free, whatever else occupies the process."""
 WRITE_COPIES = 4
 """Free memory needed per byte of a write: speculative execution and the flush copy values."""
 
@@ -27,6 +31,8 @@ class MemoryLimits:
         """The memory of the machine or container; the server sets it."""
         self.address_space_bytes = UNLIMITED
         """What the process's resource limits leave; the server sets it."""
+        self.measure_free: Callable[[int], int] = lambda capacity_bytes: capacity_bytes
+        """Returns how much of the capacity the process really has left; the server sets it."""
         self.replies = ReplyBudget(self.reply_limit_bytes, _owed_bytes, self._held_bytes)
         self._shards: dict[GroupId, Shard] = {}
         self._used: dict[GroupId, tuple[AppliedPoint, int]] = {}
@@ -68,7 +74,9 @@ class MemoryLimits:
         capacity, its last third is kept free."""
         capacity = self.capacity_bytes()
         ceiling = capacity if 0 < self._settings.maxmemory < capacity else capacity * 2 // 3
-        return (ceiling - used_bytes) // WRITE_COPIES
+        # With several shards, other leaders admit writes at the same time, and several flushes run at once.
+        copies = WRITE_COPIES * min(2, len(self._shards))
+        return min(ceiling - used_bytes, self.measure_free(capacity) - capacity // RESERVE_DIVISOR) // copies
 
     def reply_limit_bytes(self) -> int:
         """How many bytes of replies one client may be owed."""

@@ -214,6 +214,8 @@ class Replica:
             if ready.committed or ready.snapshot is not None:
                 self._applied_ms = node.steady_ms
                 outcomes = shard.apply_committed(ready)
+                while node.loading and shard.keyspace.graveyard:  # no tick frees deleted data during a replay
+                    shard.keyspace.bury(1_000_000)
                 if shard.keyspace.ownership is not self._ownership or shard.applied.conf is not self._conf:
                     if self._ownership is not None and not self._ownership.slots:
                         self._look_whether_split_off()

@@ -197,7 +197,7 @@ class App:
         if complete_recovery(directory, store, images):
             log.warning("the recovery that was begun is complete: this node is a cluster of its own")
         node = new_node(settings, SystemClock(), self._random, TABLE)
-        node.limits.machine_bytes = capacity.machine_bytes()
+        node.limits.machine_bytes, node.limits.measure_free = capacity.machine_bytes(), capacity.free_bytes
         node.limits.address_space_bytes = capacity.address_space_bytes()
         self._process = node.process = SystemProcess(settings, images, store, persistence, empty_bytes)
         logs = {group: _group_log(store, group, identity) for group in (CONFIG_GROUP, *storages)}

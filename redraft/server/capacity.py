@@ -30,11 +30,25 @@ def machine_bytes(root: Path = Path("/")) -> int:
 
 def address_space_bytes() -> int:
     """What `ulimit -v` and `ulimit -d` leave for data, apart from the runtime and from reserved but unused mappings."""
+    mapped, resident = _usage_bytes()
+    return max(RUNTIME_BYTES, _resource_limit_bytes() - (mapped - resident) - RUNTIME_BYTES)
+
+
+def free_bytes(capacity_bytes: int) -> int:
+    """How much of a capacity the process has not used, counting buffers, garbage and fragmentation."""
+    mapped, resident = _usage_bytes()
+    return min(capacity_bytes + RUNTIME_BYTES - resident, _resource_limit_bytes() - mapped)
+
+
+def _resource_limit_bytes() -> int:
     limits = [resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA)]
-    limits = [limit for limit in limits if limit != resource.RLIM_INFINITY]
-    if not limits:
-        return UNLIMITED
-    mapped = resident = 0
-    with suppress(OSError):
-        mapped, resident = map(int, Path("/proc/self/statm").read_text().split()[:2])
-    return max(RUNTIME_BYTES, min(limits) - (mapped - resident) * PAGE_BYTES - RUNTIME_BYTES)
+    return min([limit for limit in limits if limit != resource.RLIM_INFINITY], default=UNLIMITED)
+
+
+def _usage_bytes() -> tuple[int, int]:
+    """The mapped and the resident size of the process; zeros if they cannot be read."""
+    try:
+        mapped, resident = Path("/proc/self/statm").read_bytes().split()[:2]
+    except OSError:
+        return 0, 0
+    return int(mapped) * PAGE_BYTES, int(resident) * PAGE_BYTES

@@ -17,6 +17,7 @@ from redraft.node.rota import Rota
 from redraft.server.disk import DiskRoom
 from redraft.server.garbage import collect_young
 from redraft.server.persistence import Persistence
+from redraft.server.shrink_flush import flush_if_shrunk
 from redraft.settings import Settings
 from redraft.storage.image import Image
 from redraft.storage.log_store import LogStore
@@ -194,6 +195,8 @@ class SystemProcess:
             side.shard.keyspace.shrink()
         sides = self._rota.take(node.sides, node.awake) if self._shard_bytes else node.sides
         self._shard_bytes.update((side.place, side.shard.keyspace.memory_bytes()) for side in sides)
+        for side in sides if len(node.sides) > 1 else ():
+            flush_if_shrunk(side, self._shard_bytes[side.place])
         keyspaces, held = [side.shard.keyspace for side in sides], sum(self._shard_bytes.values())
         self._held_bytes = max(self._held_bytes, held)
         flushes = node.flusher.flushes

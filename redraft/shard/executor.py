@@ -75,6 +75,7 @@ class Executor:
         "keyspace",
         "lookups",
         "on_slow",
+        "peak_bytes",
         "present",
         "read_context",
         "slots",
@@ -108,6 +109,8 @@ class Executor:
         self.on_slow: SlowCallback | None = None
         self.commands = 0
         """How many commands were counted."""
+        self.peak_bytes = 0
+        """The largest size of the keys that a replay of the log would reach, as far as it was observed."""
         self.followed = 0
         """About how many commands of clients it has applied that nobody waited for here."""
         self.errors = ErrorCounts()
@@ -244,6 +247,8 @@ class Executor:
             if ended - started >= slow_ns and self.on_slow is not None and not isinstance(replies[-1], Waiter):
                 self.on_slow(taker_of(takers, len(replies) - 1), command, argv, ended - started)
             started = ended
+        if command.growth is not None and command.denies_oom and command.growth.basis is not Basis.RELOCATION:
+            self.peak_bytes = max(self.peak_bytes, self.keyspace.memory_bytes())
         if context.waiter_token is not None and NAMES_WAITER not in command.traits:
             context.waiter_token = None  # it was for this command, whether that had to wait or not
         if self.counts_calls:

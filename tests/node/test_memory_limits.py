@@ -15,6 +15,7 @@ from redraft.commands.traits import WALKS_VALUES
 from redraft.node.write_quota import NO_MEMORY, WriteQuota
 from redraft.rdb import payload
 from redraft.resp import budget
+from redraft.server.shrink_flush import flush_if_shrunk
 from support.fleet import Fleet, say
 from support.processes import ReplyError
 from support.shards import fleet_of_four
@@ -101,6 +102,22 @@ def test_a_copy_is_logged_only_if_it_fits(world: World, client: Client, write: s
     client(write)
     world.restart()
     assert world.connect()("EXISTS to") == 1
+
+
+def test_memory_that_the_process_uses_besides_keys_lowers_the_write_limit(world: World, client: Client) -> None:
+    assert client("SETBIT a 8000000 1") == 0
+    world.node.limits.measure_free = lambda _: 4 * MB
+    assert client("SETBIT b 8000000 1") == REFUSED
+
+
+def test_a_shard_is_flushed_after_a_short_peak_so_that_a_restart_skips_it() -> None:
+    world = World()
+    shard = world.node.shard
+    world.connect().pipeline("SETBIT a 80000000 1", "DEL a")
+    assert shard.flushed < shard.applied.index
+    flush_if_shrunk(world.node, shard.keyspace.memory_bytes())
+    world.finish()
+    assert shard.flushed == shard.applied.index
 
 
 def test_a_full_node_takes_writes_that_allocate_little(client: Client) -> None:
