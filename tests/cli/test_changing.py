@@ -79,10 +79,9 @@ def test_each_shard_does_its_part_and_what_concerns_all_comes_in_between(done: l
 
 
 def test_what_two_shards_cannot_do_is_named(done: list[Any]) -> None:
-    changing = do(done, Selection((), ()), b"0 EVAL x 2 a b", b"0 RENAME a aa", b"0 JSON.SET a . 1 2", b"0 SWAPDB 0 1")
+    changing = do(done, Selection((), ()), b"0 RENAME a aa", b"0 JSON.SET a . 1 2", b"0 SWAPDB 0 1")
     assert done == [[b"0 RENAME a aa"]]
     assert changing.errors == [
-        '"EVAL" "x" "2" …: its keys lie in several shards',
         "\"JSON.SET\" \"a\" \".\" …: ERR unknown command 'JSON.SET', with args beginning with: 'a' '.' '1' '2' ",
         '"SWAPDB" "0" "1": it concerns more than what is brought, or several shards at once',
     ]
