@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from redraft.commands import absent
-from redraft.node.families.all import TABLE
+from redraft.node.commands.all import TABLE
 from support.processes import Connection, RedisServer
 
 DOCUMENT = Path(__file__).parent.parent / "docs" / "compatibility.md"

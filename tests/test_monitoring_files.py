@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from redraft.metric import HISTOGRAM
-from redraft.node.metrics import METRICS
+from redraft.common.metric import HISTOGRAM
+from redraft.node.status.metrics import METRICS
 
 ROOT = Path(__file__).parents[1]
 RULES, DASHBOARD = ROOT / "conf/prometheus/redraft.rules.yml", ROOT / "conf/grafana/redraft.json"

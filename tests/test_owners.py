@@ -49,7 +49,7 @@ def facts_of_plain() -> list[str]:
     return sorted(
         {
             node.attr
-            for function in nodes("node/session.py")
+            for function in nodes("node/clients/session.py")
             if isinstance(function, ast.FunctionDef) and function.name in ("_is_plain", "only_listens")
             for node in ast.walk(function)
             if isinstance(node, ast.Attribute) and ast.unparse(node.value) == "self"
@@ -60,12 +60,13 @@ def facts_of_plain() -> list[str]:
 def test_only_a_session_changes_what_makes_it_plain() -> None:
     facts = facts_of_plain()
     assert {"multi", "protocol", "closed"} <= set(facts)
-    others = {fact: setters(fact) - {"node/session.py"} for fact in facts}
+    others = {fact: setters(fact) - {"node/clients/session.py"} for fact in facts}
     assert {fact: files for fact, files in others.items() if files} == {}
 
 
 @pytest.mark.parametrize(
-    ("field", "owners"), [("blocked", {"node/desk.py"}), ("plain", {"node/side.py"}), ("loading", set())]
+    ("field", "owners"),
+    [("blocked", {"node/clients/registry.py"}), ("plain", {"node/shards/context.py"}), ("loading", set())],
 )
 def test_a_field_is_set_by_its_owner_only(field: str, owners: set[str]) -> None:
     assert setters(field) == owners
@@ -73,9 +74,9 @@ def test_a_field_is_set_by_its_owner_only(field: str, owners: set[str]) -> None:
 
 def test_a_node_hears_from_the_owners_of_what_makes_it_plain() -> None:
     """`composition` hands `on_mode_changed` to the pause and the observer."""
-    assert files_with("on_mode_changed") == {"node/side.py", "node/composition.py"}
-    assert files_with(r"monitors(\[|\.(pop|clear|update|setdefault))") == {"node/observer.py"}
+    assert files_with("on_mode_changed") == {"node/shards/context.py", "node/lifecycle.py"}
+    assert files_with(r"monitors(\[|\.(pop|clear|update|setdefault))") == {"node/stats/recorder.py"}
 
 
 def test_only_who_looks_at_the_lease_or_asks_for_a_read_index_makes_a_permission() -> None:
-    assert files_with(r"(?<!class )\bPermission\(") == {"node/leadership.py", "node/reads.py"}
+    assert files_with(r"(?<!class )\bPermission\(") == {"node/replica/leadership.py", "node/forwarding/read_index.py"}

@@ -6,7 +6,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from redraft.cluster import changes, config_group, records, table
+from redraft.cluster import changes, metadata_group, records, table
 from redraft.cluster.changes import (
     Admit,
     Announce,
@@ -20,7 +20,7 @@ from redraft.cluster.changes import (
     Rise,
     Survive,
 )
-from redraft.cluster.config_group import Proposal
+from redraft.cluster.metadata_group import Proposal
 from redraft.cluster.records import NodeRecord, ShardRecord
 from redraft.cluster.table import Table
 from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId, Term
@@ -28,13 +28,14 @@ from redraft.keyspace import bulk, keyspace, waiters
 from redraft.keyspace.bulk import Bulk, Portion, Span
 from redraft.keyspace.keyspace import KeyspaceMeta
 from redraft.keyspace.waiters import Waiter
-from redraft.node import abridging, clock_words, peer_greeting, peers, slow_words, standing
-from redraft.node.abridging import Origin
-from redraft.node.clock_words import ClockWord, StateWord
-from redraft.node.peer_greeting import Introduction
-from redraft.node.peers import Answer, Frame, Interrupt, KeyUses, Published, ReadIndex, Request
-from redraft.node.slow_words import SlowClient, SlowCommand, SlowFrom
-from redraft.node.standing import GroupStanding, Had, Remembered, Standing, Start
+from redraft.node.migration import payload_elision
+from redraft.node.migration.payload_elision import Origin
+from redraft.node.transport import clock_messages, handshake, outbox, slowlog_messages, watermarks
+from redraft.node.transport.clock_messages import ClockWord, StateWord
+from redraft.node.transport.handshake import Introduction
+from redraft.node.transport.outbox import Answer, Frame, Interrupt, KeyUses, Published, ReadIndex, Request
+from redraft.node.transport.slowlog_messages import SlowClient, SlowCommand, SlowFrom
+from redraft.node.transport.watermarks import GroupStanding, Had, Remembered, Standing, Start
 from redraft.raft import membership, messages
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
 from redraft.raft.messages import (
@@ -52,9 +53,10 @@ from redraft.raft.messages import (
     Vote,
     VoteReply,
 )
-from redraft.server import snapshot_files, snapshots
-from redraft.server.snapshot_files import File
-from redraft.server.snapshots import Contents
+from redraft.server.store import snapshot_files
+from redraft.server.store.snapshot_files import File
+from redraft.server.transfer import snapshots
+from redraft.server.transfer.snapshots import Contents
 from redraft.shard import shard
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from redraft.storage import image_records
@@ -63,10 +65,10 @@ from redraft.values import thresholds
 from redraft.values.thresholds import Thresholds
 
 MODULES = (
-    messages, membership, peer_greeting, peers, changes, records, table, config_group, keyspace, waiters, thresholds,
-    shard, image_records, snapshots, snapshot_files, standing, clock_words, slow_words, bulk, abridging,
+    messages, membership, handshake, outbox, changes, records, table, metadata_group, keyspace, waiters, thresholds,
+    shard, image_records, snapshots, snapshot_files, watermarks, clock_messages, slowlog_messages, bulk, payload_elision,
 )  # fmt: skip
-NOT_SENT = {messages.Message, config_group.Decided}
+NOT_SENT = {messages.Message, metadata_group.Decided}
 """One is only the base of others, one never leaves its process."""
 
 ONE, TWO, TERM, AT = NodeId(1), NodeId(2), Term(3), Index(4)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from importlib import import_module
 
 from redraft import __version__
-from redraft.cli.redaction import redact_arguments
+from redraft.cli.common.redaction import redact_arguments
 from redraft.errors import RedraftError, UserError
 
 USAGE = """\
@@ -54,15 +54,15 @@ MODULES = {
     "check": "check",
     "top": "top",
     "changes": "changes",
-    "backup": "backing_up",
-    "restore": "restoring",
+    "backup": "backup",
+    "restore": "restore",
     "cluster": "create",
     "server": "server",
     "local": "local",
     "log": "log_dump",
-    "export": "exporting",
+    "export": "export_data",
     "image": "image_dump",
-    "import": "importing",
+    "import": "import_data",
     "recover": "recover",
     "repair": "repair",
 }
@@ -80,7 +80,7 @@ VERSION = ("-v", "--version", "version")
 def load(words: list[str]) -> None:
     """Load what the command line needs, so that only little is left to be loaded once it runs."""
     if words and words[0] not in (*HELP, *VERSION):
-        import_module(f"redraft.cli.{MODULES.get(words[0], 'cluster')}")
+        import_module(f"redraft.cli.commands.{MODULES.get(words[0], 'cluster')}")
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -119,9 +119,9 @@ def _run(words: list[str]) -> int:
         print(f"redraft {__version__}")
         return 0
     if words[0] in MODULES:
-        run: Callable[[list[str]], int] = import_module(f"redraft.cli.{MODULES[words[0]]}").run
+        run: Callable[[list[str]], int] = import_module(f"redraft.cli.commands.{MODULES[words[0]]}").run
         return run(words[1:])
-    from redraft.cli import cluster
+    from redraft.cli.commands import cluster
 
     if words[0] in cluster.COMMANDS:
         return cluster.run(words[0], words[1:])

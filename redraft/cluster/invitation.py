@@ -5,8 +5,8 @@ from __future__ import annotations
 import hashlib
 from typing import NamedTuple
 
-from redraft.addresses import redact, split_address
 from redraft.commands import parse
+from redraft.common.addresses import redact, split_address
 from redraft.errors import CommandError
 from redraft.ids import MOST_SHARDS, NodeId
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from redraft.cluster.spread import first_replicas
+from redraft.cluster.replica_placement import first_replicas
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, NO_NODE, GroupId, NodeId
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
 from redraft.raft.messages import OUTSIDE, ConfState

@@ -1,4 +1,4 @@
-"""What is to be moved so that a cluster's replicas are spread as they should be (`cluster.spread`): a step at a time,
+"""What is to be moved so that a cluster's replicas are spread as they should be (`cluster.replica_placement`): a step at a time,
 and each follows from the config table that there is then."""
 
 from __future__ import annotations

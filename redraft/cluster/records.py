@@ -65,7 +65,7 @@ class ShardRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Recovery(IntEnum):
-    """How far the recovery of a cluster from a survivor has come (`node.settling`)."""
+    """How far the recovery of a cluster from a survivor has come (`node.migration.slot_recovery`)."""
 
     NONE = 0
     BEGUN = 1

@@ -1,6 +1,6 @@
 """Slots on their way from one shard to another, as the config table has them.
 
-Theory. The table says which slots are to go where; the source's leader carries that out (`node.move_carrier`) and tells
+Theory. The table says which slots are to go where; the source's leader carries that out (`node.migration.task`) and tells
 the table when a move is over. Who owns a slot at any moment is in the shards' own logs (`keyspace.ownership`), not
 here: the table only tells whom to ask. Moves that have a shard in common are made one after the other, in the order of
 their numbers; others at the same time.

@@ -43,6 +43,7 @@ from redraft.cluster.changes import (
     Survive,
 )
 from redraft.cluster.records import ALL_SLOTS, NodeRecord, Recovery, ShardRecord, first_slots, slot_ranges
+from redraft.cluster.replica_placement import Spreading, first_replicas
 from redraft.cluster.slot_moves import (
     CancelMove,
     EndedMove,
@@ -54,7 +55,6 @@ from redraft.cluster.slot_moves import (
     SlotMove,
     SplitShard,
 )  # fmt: skip
-from redraft.cluster.spread import Spreading, first_replicas
 from redraft.ids import FIRST_SHARD_GROUP, MOST_SHARDS, NO_NODE, GroupId, NodeId
 from redraft.levels import EVICTION_HOLD, EVICTIONS, FIRST, FRESH_PLANS, MOVES, REPLICAS, SHARDS
 from redraft.slots import SlotRanges, in_ranges, ranges_of

@@ -11,8 +11,8 @@ from redraft.commands.bits import BIT_OFFSET, bit_offset, grown_buffer
 from redraft.commands.context import Context
 from redraft.commands.strings import MAX_STRING_BYTES
 from redraft.commands.table import command
+from redraft.common.integers import parse_int64
 from redraft.errors import CommandError
-from redraft.integers import parse_int64
 from redraft.values.value import StringValue
 
 _INVALID_TYPE = "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."

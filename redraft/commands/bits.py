@@ -16,8 +16,8 @@ from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.strings import MAX_STRING_BYTES, own_buffer
 from redraft.commands.table import command
+from redraft.common.integers import parse_int64
 from redraft.errors import CommandError
-from redraft.integers import parse_int64
 from redraft.values.value import StringValue
 
 SLICE_BYTES = 16 * 1024

@@ -15,8 +15,8 @@ from redraft.commands.context import Context
 from redraft.commands.key_finders import numkeys_at
 from redraft.commands.options import block_time_at
 from redraft.commands.table import command
+from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
-from redraft.integers import INT64_MAX
 from redraft.values.list import List
 from redraft.values.sorted_set import SortedSet
 

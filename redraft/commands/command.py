@@ -168,7 +168,7 @@ class Command:
     tips: tuple[str, ...] = ()
     run: RunHandler | None = None
     """Executes several calls in a row at once, for the same replies in less time; returns None if it does not apply to
-    them. For a tried command it may execute only the first few (`shard.trial.Trial.begin_call`)."""
+    them. For a tried command it may execute only the first few (`shard.speculation.Trial.begin_call`)."""
     level: int = FIRST
     """The feature level that introduced the command (`levels`)."""
     internal: bool = False
@@ -214,7 +214,7 @@ class Command:
     blocking: bool = field(init=False)
     """Whether it may wait for its keys (see `blocks`)."""
     tried: bool = field(init=False)
-    """Whether the leader executes the command on trial (`shard.trial`); set from its traits."""
+    """Whether the leader executes the command on trial (`shard.speculation`); set from its traits."""
     needs_leader: bool = field(init=False)
     """Whether it needs the leader: data commands do, and session commands with the trait `for_leader`."""
     goes_alone: bool = field(init=False)

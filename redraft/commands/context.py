@@ -23,7 +23,7 @@ from redraft.errors import CommandError
 from redraft.keyspace.database import Database
 from redraft.keyspace.key_cursors import KeyCursors
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.uses import KeyspaceUses
+from redraft.keyspace.usage import KeyspaceUses
 from redraft.keyspace.waiters import Waiter
 from redraft.resp.budget import ReplyBudget
 from redraft.resp.reply import NIL_ARRAY

@@ -13,8 +13,8 @@ from typing import Any
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.table import command
+from redraft.common.integers import INT64_MAX, INT64_MIN, parse_int64
 from redraft.errors import CommandError
-from redraft.integers import INT64_MAX, INT64_MIN, parse_int64
 from redraft.values import long_double
 
 

@@ -15,8 +15,8 @@ from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.dump_contents import content_of, value_of
 from redraft.commands.table import command
+from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
-from redraft.integers import INT64_MAX
 from redraft.keyspace.sizes import value_bytes
 from redraft.levels import ASKING
 from redraft.rdb import payload

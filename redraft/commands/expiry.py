@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.table import command
+from redraft.common.integers import INT64_MAX, INT64_MIN
 from redraft.errors import CommandError
-from redraft.integers import INT64_MAX, INT64_MIN
 
 SECOND_MS = 1000
 

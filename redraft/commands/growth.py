@@ -1,6 +1,6 @@
 """Size estimates for the writes that can allocate far more memory than their request has bytes.
 
-Only the leader uses them, before it logs a write (`node.write_quota`), so they need not be equal on all replicas.
+Only the leader uses them, before it logs a write (`node.replica.write_quota`), so they need not be equal on all replicas.
 An estimate changes nothing, and may raise CommandError for a call that will fail. Every write that is not listed here
 allocates memory in proportion to its request.
 """

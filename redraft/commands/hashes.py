@@ -9,8 +9,8 @@ from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.members import draw, draw_count, scan_options, scanned
 from redraft.commands.table import command
+from redraft.common.integers import INT64_MAX, INT64_MIN, parse_int64
 from redraft.errors import CommandError
-from redraft.integers import INT64_MAX, INT64_MIN, parse_int64
 from redraft.resp.reply import OK, Map, Pairs
 from redraft.values import long_double
 from redraft.values.hash import Hash

@@ -1,7 +1,7 @@
 """Keys of whatever type: deleting, renaming, copying, looking through them (Redis: db.c).
 
 Since keys are ordered, `KEYS user:*` walks only what begins with `user:`. SCAN does so where that is little; otherwise
-it walks through all keys by place (`keyspace.key_places`). It may change from one to the other at any call: both go on
+it walks through all keys by place (`keyspace.scan_index`). It may change from one to the other at any call: both go on
 at the place that the cursor is, and what stands before it has been seen. Each reply is sorted. With `scan-order key`
 the whole scan is in key order (`keyspace.key_cursors`).
 """
@@ -11,14 +11,14 @@ from __future__ import annotations
 from itertools import islice, takewhile
 from typing import Any
 
-from redraft import glob
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.events import Call
 from redraft.commands.table import command
+from redraft.common import glob
 from redraft.errors import CommandError
 from redraft.keyspace.database import Database
-from redraft.keyspace.key_places import FIRST_PLACE, PLACES, place_of
+from redraft.keyspace.scan_index import FIRST_PLACE, PLACES, place_of
 from redraft.resp.reply import OK, Status
 from redraft.slots import key_slot
 from redraft.values import codec

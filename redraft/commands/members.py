@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from random import Random
 
-from redraft import glob
 from redraft.commands import errors, parse
+from redraft.common import glob
+from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
-from redraft.integers import INT64_MAX
 from redraft.values.members import Members
 
 SCAN_DEFAULT_COUNT = 10

@@ -8,8 +8,8 @@ from typing import Any
 from redraft.commands import errors, parse
 from redraft.commands.context import Context
 from redraft.commands.table import command, container
+from redraft.common.integers import parse_int64
 from redraft.errors import CommandError
-from redraft.integers import parse_int64
 from redraft.values import string
 from redraft.values.value import AnyValue
 

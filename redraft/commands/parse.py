@@ -6,8 +6,8 @@ import math
 import re
 
 from redraft.commands import errors
+from redraft.common.integers import parse_int64
 from redraft.errors import CommandError
-from redraft.integers import parse_int64
 from redraft.values.value import StringValue
 
 _FLOAT = re.compile(

@@ -16,8 +16,8 @@ from redraft.commands.events import Call
 from redraft.commands.key_finders import numkeys_at
 from redraft.commands.members import draw, draw_count, scan_options, scanned
 from redraft.commands.table import command
+from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
-from redraft.integers import INT64_MAX
 from redraft.resp.reply import SetReply
 from redraft.values.set import Set
 

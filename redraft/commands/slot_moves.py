@@ -4,7 +4,7 @@ logs of both.
 At the source: SEAL, then GIVE, or UNSEAL. At the destination: RECEIVE begins an attempt, BULK has the keys of some
 places, BRING some that have changed since, OWN the last ones, and makes the shard the owner; or DECLINE. CLEAR deletes
 at either what is left of a move that is over. SETTLE is logged only after a recovery. GENERATIONS precedes the keys of
-a split, so that the new shard's image can begin as a checkpoint of the source's (`node.flusher`).
+a split, so that the new shard's image can begin as a checkpoint of the source's (`node.replica.flusher`).
 
 A key is brought as its record, as the image has it (`values.codec`); an empty one says that the key is gone. A large
 value comes in portions: behind the first one the number of the database has a `+`, and what comes is added. Each shard
@@ -27,7 +27,7 @@ from redraft.keyspace import library
 from redraft.keyspace.bulk import MORE_OF_IT, RECEIPTS
 from redraft.keyspace.database import Database
 from redraft.keyspace.ownership import ALL_SLOTS, STALE, Ownership
-from redraft.keyspace.uses import decode_history
+from redraft.keyspace.usage import decode_history
 from redraft.levels import BULKS, CHECKPOINTS, MOVES, SETTLING, USAGE_HISTORY
 from redraft.resp.reply import OK, Status
 from redraft.slots import SlotRanges, in_ranges, key_slot

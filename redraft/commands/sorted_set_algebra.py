@@ -18,8 +18,8 @@ from redraft.commands.context import Context
 from redraft.commands.key_finders import numkeys_at
 from redraft.commands.sorted_set_ranges import store
 from redraft.commands.table import command
+from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
-from redraft.integers import INT64_MAX
 from redraft.resp.reply import Pairs
 from redraft.values.set import Set
 from redraft.values.sorted_set import Pair, SortedSet

@@ -13,8 +13,8 @@ from redraft.commands.context import Context
 from redraft.commands.events import Call
 from redraft.commands.key_finders import numkeys_at
 from redraft.commands.table import command
+from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
-from redraft.integers import INT64_MAX
 from redraft.resp.reply import NIL_ARRAY, Pairs
 from redraft.values.sorted_set import SortedSet
 

@@ -15,8 +15,8 @@ from redraft.commands.context import Context
 from redraft.commands.events import Call
 from redraft.commands.members import draw, draw_count, scan_options, scanned
 from redraft.commands.table import command
+from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
-from redraft.integers import INT64_MAX
 from redraft.resp.encoder import format_double
 from redraft.resp.reply import Pairs
 from redraft.values.sorted_set import SortedSet

@@ -16,8 +16,8 @@ from redraft.commands.stream_arguments import (
 from redraft.commands.stream_groups import changed_group, see_consumer
 from redraft.commands.streams import shown
 from redraft.commands.table import command
+from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
-from redraft.integers import INT64_MAX
 from redraft.resp.budget import TOO_LARGE_AFTER_WRITE, ReplyBuilder
 from redraft.resp.reply import NIL_ARRAY
 from redraft.values.pending import Pending

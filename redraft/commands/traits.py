@@ -75,11 +75,11 @@ TRAITS = {
     " long the next one takes.",
     PUBLISHES: "It sends a message to the channel that its first argument names.",
     URGENT: "A word of the log that clients wait for: it is proposed at once, without waiting for other writes.",
-    ALONE: "A word of the log that has an entry of its own, so that nodes can find it there (see `node.abridging`).",
+    ALONE: "A word of the log that has an entry of its own, so that nodes can find it there (see `node.migration.payload_elision`).",
     BY_NODE: "The node executes it though it writes: what it writes, the node asks for itself, as a client.",
     WHILE_SUBSCRIBED: "A client that listens to channels by RESP2 may call it: it can tell the replies from messages.",
     TRIED: "What it does is not known before it was executed: the leader does so on trial, and what it wrote is logged"
-    " in its place (see `shard.trial`).",
+    " in its place (see `shard.speculation`).",
     MISSES: "A write that looks for its keys as a read does (SET: with GET): one that is not there is a miss.",
     MISSES_NOTHING: "A read for which a key that is not there is no `keymiss`.",
     IN_ONE_SHARD: "It names no keys, and several shards cannot do it.",

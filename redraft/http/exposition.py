@@ -11,8 +11,8 @@ from collections.abc import Iterator
 from starlette.requests import Request
 from starlette.responses import Response
 
+from redraft.common.metric import COUNTER, Family, Histogram
 from redraft.http.view import NodeView
-from redraft.metric import COUNTER, Family, Histogram
 
 TEXT = "text/plain; version=0.0.4; charset=utf-8"
 OPEN_METRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"

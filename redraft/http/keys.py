@@ -4,7 +4,7 @@ A key stands in the path, percent-encoded where need be, and may be any bytes; a
 SHA-1. `If-Match` makes a write depend on it: a script compares and writes, so nothing comes in between, on whichever
 node it is asked.
 
-A list of keys goes on at a *place* (`keyspace.key_places`), as SCAN does: the node remembers nothing in between, and a
+A list of keys goes on at a *place* (`keyspace.scan_index`), as SCAN does: the node remembers nothing in between, and a
 key that is there all the time is listed, whatever else comes and goes.
 """
 
@@ -25,7 +25,7 @@ from starlette.responses import JSONResponse, Response
 from redraft.http.bodies import read_body
 from redraft.http.problems import Problem, checked
 from redraft.http.view import NodeView, Words, ask
-from redraft.keyspace.key_places import FIRST_PLACE, PLACES, place_of
+from redraft.keyspace.scan_index import FIRST_PLACE, PLACES, place_of
 from redraft.resp.client import ErrorReply
 
 PREFIX = b"/kv/"

@@ -10,7 +10,7 @@ from starlette.responses import JSONResponse, Response
 
 from redraft import __version__
 from redraft.http.keys import KEYS_LISTED, MOST_LISTED, MOST_SECONDS, MOST_WRITES
-from redraft.keyspace.key_places import PLACES
+from redraft.keyspace.scan_index import PLACES
 
 Json = dict[str, Any]
 

@@ -21,7 +21,7 @@ from redraft.http.overview import overview
 from redraft.http.problems import Problem, checked
 from redraft.http.replies import shown, words_of
 from redraft.http.view import NodeView, as_text, ask
-from redraft.keyspace.key_places import PLACES
+from redraft.keyspace.scan_index import PLACES
 from redraft.resp.client import ErrorReply
 
 STATIC = Path(__file__).with_name("static")

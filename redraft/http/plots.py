@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from redraft.common.metric import Series
 from redraft.http.markup import Html, element, joined
-from redraft.metric import Series
 
 HEIGHT = 60
 LEAST_SAMPLES = 30

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Protocol
 
-from redraft.metric import Family, Series
+from redraft.common.metric import Family, Series
 
 Words = tuple[bytes, ...]
 """A command as a client sends it."""

@@ -2,7 +2,7 @@
 
 Theory. A *recipe* says which keys are meant: those of a range of places (`key_places`), or one portion of a large
 value. What it gives depends on nothing but the recipe and the keys, so replicas that have the same keys make the same
-bytes of it. That is why a move between shards of the same nodes need not send them (`node.abridging`).
+bytes of it. That is why a move between shards of the same nodes need not send them (`node.migration.payload_elision`).
 
 Strings without a deadline, which most keys have, stand in two lists of their own: no Python code runs for each of them.
 """

@@ -38,9 +38,9 @@ from sortedcontainers import SortedList
 
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.footprint import Footprint, is_oversized, is_sparse
-from redraft.keyspace.graveyard import Graveyard
 from redraft.keyspace.key_order import RUN_KEYS, KeyOrder, sorted_in_slices
-from redraft.keyspace.key_places import CRC_BITS, KeyPlaces
+from redraft.keyspace.lazy_free import Graveyard
+from redraft.keyspace.scan_index import CRC_BITS, KeyPlaces
 from redraft.keyspace.sizes import content_bytes
 from redraft.keyspace.slot_counts import SlotCounts
 from redraft.slots import key_slot, slots_of
@@ -75,7 +75,7 @@ _UNUSED: dict[bytes, AnyValue] = {}
 
 class Keeper(Protocol):
     """Whatever needs the state of keys as it was: the flush under way (`keyspace.flush`), or a trial
-    (`keyspace.trial`)."""
+    (`keyspace.undo_log`)."""
 
     def save(self, key: bytes) -> None:
         """A key is about to change."""
@@ -191,7 +191,7 @@ class Database:
         return self.order.keys_from(start, after=after)
 
     def keys_by_place(self, place: int, count: int) -> tuple[list[bytes], int]:
-        """About `count` keys from a place on, and the place where to go on (see `keyspace.key_places`), due ones
+        """About `count` keys from a place on, and the place where to go on (see `keyspace.scan_index`), due ones
         included."""
         self.order.close_run()
         return self.places.keys_from(place, count)

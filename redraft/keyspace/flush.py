@@ -38,7 +38,7 @@ from typing import TYPE_CHECKING, Protocol
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.database import HASH_SHIFT, SEGMENT_MASK
 from redraft.keyspace.image_keys import prefix_of
-from redraft.keyspace.key_places import CRC_BITS, place_of
+from redraft.keyspace.scan_index import CRC_BITS, place_of
 from redraft.slots import ranges_in, slots_of
 from redraft.values import codec
 

@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Protocol
 
 from redraft.keyspace.key_order import KeyOrder
-from redraft.keyspace.key_places import KeyPlaces
+from redraft.keyspace.scan_index import KeyPlaces
 from redraft.keyspace.sizes import (
     ADDED_BYTES,
     COUNTED_AT_ONCE,

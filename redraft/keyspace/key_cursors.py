@@ -11,7 +11,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 from random import Random
 
-from redraft.keyspace.key_places import PLACES
+from redraft.keyspace.scan_index import PLACES
 
 KEY_CURSORS = range((1 << 53) - PLACES, 1 << 53)
 """Reserved for these cursors, so that a scan in slot order never takes one for a position. Exact as doubles."""

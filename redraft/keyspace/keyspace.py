@@ -26,16 +26,16 @@ from typing import Protocol
 import msgspec
 
 from redraft.errors import DamagedDataError
-from redraft.keyspace import library, receipts
+from redraft.keyspace import idempotency, library
 from redraft.keyspace.bulk import RECEIPTS, AtHand
 from redraft.keyspace.database import Database
 from redraft.keyspace.flush import DatabaseFlush, Flush, RecordWriter
-from redraft.keyspace.graveyard import Graveyard
 from redraft.keyspace.image_keys import in_image, prefix_of
-from redraft.keyspace.key_places import CRC_BITS
+from redraft.keyspace.lazy_free import Graveyard
 from redraft.keyspace.library import Library, LibrarySnapshot
 from redraft.keyspace.migration_ledger import MigrationLedger
 from redraft.keyspace.ownership import Ownership
+from redraft.keyspace.scan_index import CRC_BITS
 from redraft.keyspace.sizes import COUNTED_AT_ONCE
 from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.keyspace.waiters import Waiter, Waiters
@@ -66,7 +66,7 @@ class KeyspaceMeta(msgspec.Struct, frozen=True, array_like=True):
 
     def image_generations(self) -> set[int]:
         """The numbers that the image has for the generations of the databases, and for that of the receipts."""
-        return {in_image(each, has_slots=self.has_slots) for each in (*self.generations, receipts.GENERATION)}
+        return {in_image(each, has_slots=self.has_slots) for each in (*self.generations, idempotency.GENERATION)}
 
     def numbers(self) -> dict[bytes, int]:
         """The number of each database, by what its keys begin with in the image."""
@@ -88,7 +88,7 @@ class Observer(Protocol):
 
 
 class Trial(Protocol):
-    """A trial puts back all that changes while it lasts (`keyspace.trial`)."""
+    """A trial puts back all that changes while it lasts (`keyspace.undo_log`)."""
 
     def on_made(self, database: Database) -> None:
         """The keyspace has made a database for its first use."""
@@ -117,8 +117,8 @@ class Keyspace:
         self.databases = {0: Database(0, self.graveyard)}
         """The databases that are made, by number and in that order; `database` finds any. Database 0 is always among
         them, since every context begins with it selected."""
-        self.receipts = Database(receipts.GENERATION, self.graveyard)
-        """The answers that named writes were given (see `keyspace.receipts`); no client can select it."""
+        self.receipts = Database(idempotency.GENERATION, self.graveyard)
+        """The answers that named writes were given (see `keyspace.idempotency`); no client can select it."""
         self.limit = database_count
         self.thresholds = thresholds.DEFAULT
         """Where the larger encodings of collections begin, as the log says."""
@@ -350,7 +350,7 @@ class Keyspace:
         keyspace.ownership = meta.ownership
         keyspace.generations = meta.generations.copy()
         keyspace.databases = {0: Database(meta.generations[0], keyspace.graveyard)}
-        numbers, of_receipts = meta.numbers(), prefix_of(receipts.GENERATION, has_slots=meta.has_slots)
+        numbers, of_receipts = meta.numbers(), prefix_of(idempotency.GENERATION, has_slots=meta.has_slots)
         if len(numbers) < len(meta.generations) or of_receipts in numbers:
             raise DamagedDataError("two databases of the image have one generation")
         for waiter in meta.waiters:

@@ -17,7 +17,7 @@ A client whose leader was lost asks again at the next one, and has its old place
 Invariants (`check`): `by_token` is in the order of `began_ms`, and else of arrival; `by_place` names exactly the keys
 of the waiters in it, in the same order.
 
-What this leaves out: what a waiter is served with (`shard.executor`), its client (`node.blocking`).
+What this leaves out: what a waiter is served with (`shard.executor`), its client (`node.replica.blocking`).
 """
 
 from __future__ import annotations

@@ -21,13 +21,13 @@ from __future__ import annotations
 
 from random import Random
 
-from redraft.clock import Clock
 from redraft.commands.table import CommandTable
+from redraft.common.clock import Clock
+from redraft.config.settings import Settings
 from redraft.ids import FIRST_SHARD_GROUP, NodeId
-from redraft.node.replica import Persist
-from redraft.node.session import Session
-from redraft.node.side import Side
-from redraft.settings import Settings
+from redraft.node.clients.session import Session
+from redraft.node.shards.context import Side
+from redraft.node.shards.ready_loop import Persist
 
 
 class Node(Side):

@@ -9,85 +9,85 @@ from __future__ import annotations
 from collections.abc import Callable
 from random import Random
 
-from redraft.clock import Clock
-from redraft.cluster.config_group import ConfigGroup
+from redraft.cluster.metadata_group import ConfigGroup
 from redraft.commands.table import CommandTable
+from redraft.common.clock import Clock
+from redraft.common.log_throttle import Often
+from redraft.config.settings import Settings
 from redraft.ids import Index, NodeId
-from redraft.node.abridging import Abridging
-from redraft.node.admission import Admission
-from redraft.node.away import Away
-from redraft.node.balance import Balance
-from redraft.node.blocking import Blocking
-from redraft.node.bundles import Bundles
-from redraft.node.busy import Busy
-from redraft.node.channels import Channels
-from redraft.node.clocks import Clocks
-from redraft.node.config_changes import ConfigChanges
-from redraft.node.copying import Copier, NoCopier
-from redraft.node.crowd import Crowd
-from redraft.node.desk import Desk
-from redraft.node.disk_watch import DiskWatch
-from redraft.node.door import Door
-from redraft.node.duplicate_keys import DuplicateKeys
-from redraft.node.durability_waits import DurabilityWaits
-from redraft.node.eviction_hold import EvictionHold
-from redraft.node.evictor import Evictor
-from redraft.node.exec import Exec
-from redraft.node.flusher import Flusher, FlushQueue
-from redraft.node.forwarding import Forwarding
-from redraft.node.founding import Founding
-from redraft.node.greeted import Link
-from redraft.node.guests import Guests
-from redraft.node.incoming import Incoming
-from redraft.node.input import Input
-from redraft.node.integrity import Integrity
-from redraft.node.jobs import Jobs
-from redraft.node.leadership import Leadership
-from redraft.node.liveness import Liveness
-from redraft.node.log_damage import LogRepair
-from redraft.node.log_retention import LogRetention
-from redraft.node.members import Members
-from redraft.node.membership import Membership
-from redraft.node.memory import Memory
-from redraft.node.memory_limits import MemoryLimits
-from redraft.node.migrating import Carrier, NoCarrier
-from redraft.node.moving import Moving
-from redraft.node.notifications import Notifications
-from redraft.node.observer import Observer
-from redraft.node.pace import Pace
-from redraft.node.pause import Pause
-from redraft.node.peer_greeting import Cluster
-from redraft.node.peers import Peers
-from redraft.node.placing import Placing
-from redraft.node.pools import Pools
-from redraft.node.process_facts import NoProcess, ProcessFacts
-from redraft.node.raft_clock import RaftClock
-from redraft.node.reads import Reads
-from redraft.node.reaper import Reaper
-from redraft.node.redirect import Redirect
-from redraft.node.replica import Replica
-from redraft.node.resolver import Resolver
-from redraft.node.resting import Resting
-from redraft.node.room import Room
-from redraft.node.router import Front, Router
-from redraft.node.scripts import Scripts
-from redraft.node.seen_scripts import SeenScripts
-from redraft.node.session import Session
-from redraft.node.settling import Settling
-from redraft.node.shared_config import SharedConfig
-from redraft.node.sieve import Sieve
-from redraft.node.slices import Slices
-from redraft.node.slot_map import SlotMap
-from redraft.node.splitting import Splitting
-from redraft.node.spread import Spreads
-from redraft.node.statistics import NodeStatistics
-from redraft.node.stopping import ShutdownRequest, Stopping
-from redraft.node.turns import Turns
-from redraft.node.wall_clocks import WallClocks
-from redraft.node.watches import Watches
-from redraft.node.write_quota import WriteQuota
-from redraft.often import Often
-from redraft.settings import Settings
+from redraft.node.admission.checks import Admission
+from redraft.node.admission.redirect import Redirect
+from redraft.node.base.integrity import Integrity
+from redraft.node.base.jobs import Jobs
+from redraft.node.base.process_info import NoProcess, ProcessFacts
+from redraft.node.base.shared_config import SharedConfig
+from redraft.node.base.slot_map import SlotMap
+from redraft.node.clients.incremental import Slices
+from redraft.node.clients.memory_limits import MemoryLimits
+from redraft.node.clients.migrate_request import Carrier, NoCarrier
+from redraft.node.clients.pause import Pause
+from redraft.node.clients.pubsub import Channels
+from redraft.node.clients.registry import Desk
+from redraft.node.clients.scheduler import Turns
+from redraft.node.clients.session import Session
+from redraft.node.clients.sync_request import Copier, NoCopier
+from redraft.node.dispatch.dispatcher import Front, Router
+from redraft.node.dispatch.read_batcher import Crowd
+from redraft.node.dispatch.resolver import Resolver
+from redraft.node.dispatch.transaction import Exec
+from redraft.node.forwarding.error_filter import Sieve
+from redraft.node.forwarding.follower_dispatch import Away
+from redraft.node.forwarding.forwarder import Forwarding
+from redraft.node.forwarding.read_index import Reads
+from redraft.node.forwarding.request_handler import Guests
+from redraft.node.forwarding.write_batcher import Bundles
+from redraft.node.loop.client_input import Input
+from redraft.node.loop.disk_quota import DiskWatch
+from redraft.node.loop.log_repair import LogRepair
+from redraft.node.loop.peer_input import Incoming
+from redraft.node.loop.quiescence import Resting
+from redraft.node.loop.raft_timing import Pace
+from redraft.node.loop.shutdown import ShutdownRequest, Stopping
+from redraft.node.loop.ticker import RaftClock
+from redraft.node.migration.manager import Moving
+from redraft.node.migration.payload_elision import Abridging
+from redraft.node.migration.slot_recovery import Settling
+from redraft.node.peers.amnesia import Memory
+from redraft.node.peers.bootstrap import Founding
+from redraft.node.peers.clock_offsets import WallClocks
+from redraft.node.peers.fencing import Door
+from redraft.node.peers.members import Members
+from redraft.node.peers.metadata_proposals import ConfigChanges
+from redraft.node.placement.auto_split import Splitting
+from redraft.node.placement.leader_balancer import Balance
+from redraft.node.placement.membership import Membership
+from redraft.node.placement.reconciler import Placing
+from redraft.node.replica.blocking import Blocking
+from redraft.node.replica.duplicate_keys import DuplicateKeys
+from redraft.node.replica.durability_waits import DurabilityWaits
+from redraft.node.replica.eviction import Evictor
+from redraft.node.replica.eviction_hold import EvictionHold
+from redraft.node.replica.expiry import Reaper
+from redraft.node.replica.flusher import Flusher, FlushQueue
+from redraft.node.replica.leadership import Leadership
+from redraft.node.replica.log_retention import LogRetention
+from redraft.node.replica.memory_quota import Room
+from redraft.node.replica.notifications import Notifications
+from redraft.node.replica.shard_clock import Clocks
+from redraft.node.replica.watches import Watches
+from redraft.node.replica.write_quota import WriteQuota
+from redraft.node.routing.pipeline_batcher import Pools
+from redraft.node.routing.scatter_gather import Spreads
+from redraft.node.scripts.busy_script import Busy
+from redraft.node.scripts.runner import Scripts
+from redraft.node.scripts.script_cache import SeenScripts
+from redraft.node.shards.ready_loop import Replica
+from redraft.node.stats.counters import NodeStatistics
+from redraft.node.stats.recorder import Observer
+from redraft.node.transport.handshake import Cluster
+from redraft.node.transport.link_state import Link
+from redraft.node.transport.liveness import Liveness
+from redraft.node.transport.outbox import Peers
 from redraft.shard.shard import Shard
 
 

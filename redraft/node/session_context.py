@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from redraft.node.permission import Permission
-    from redraft.node.session import Session
-    from redraft.node.side import Side
-    from redraft.node.slices import Steps
+    from redraft.node.base.read_permit import Permission
+    from redraft.node.clients.incremental import Steps
+    from redraft.node.clients.session import Session
+    from redraft.node.shards.context import Side
 
 
 class SessionContext:

@@ -69,7 +69,7 @@ class Leader:
         self._confs = confs
         self._conf = confs.current
         self._distrusted = distrusted
-        """Members whose answers count for nothing: they have forgotten what they promised (`raft.forgetting`)."""
+        """Members whose answers count for nothing: they have forgotten what they promised (`raft.amnesia`)."""
         self.followers: dict[NodeId, Progress] = {}
         self.out: list[AnyMessage] = []
         """Messages that may leave at once."""

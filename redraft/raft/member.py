@@ -40,10 +40,10 @@ from random import Random
 
 from redraft.ids import NO_NODE, Index, NodeId, Term
 from redraft.raft import quorum
+from redraft.raft.amnesia import Forgetting
 from redraft.raft.config import RaftConfig
 from redraft.raft.errors import DivergedError, NotLeaderError, TransferInProgressError, UnreadableError
-from redraft.raft.following import Following
-from redraft.raft.forgetting import Forgetting
+from redraft.raft.follower import Following
 from redraft.raft.leader import Leader
 from redraft.raft.log import Log, LogStorage
 from redraft.raft.membership import LEAVE_JOINT, ConfChange, Configurations
@@ -450,7 +450,7 @@ class RaftNode:
             index = message.meta.index
             self._answer(AppendReply(self._config.id, message.sender, self.term, index, round=0, rejected=True))
 
-    # What was forgotten (`raft.forgetting`).
+    # What was forgotten (`raft.amnesia`).
 
     @property
     def forgetful(self) -> bool:

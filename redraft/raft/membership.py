@@ -6,7 +6,7 @@ counts from the moment its entry is in the log, committed or not (section 4.1); 
 leader's takes its configuration with it. (A member that went by what it has applied could, after a leader has removed
 itself, wait for the vote of one that votes no more.)
 
-Majorities that overlap are not enough where members may forget (`raft.forgetting`). Half of an even number of voters
+Majorities that overlap are not enough where members may forget (`raft.amnesia`). Half of an even number of voters
 and a new one are a majority at once; if that half forgets, none of the old voters knows of the one that remembers. So
 such a change can ask for a joint configuration, too (`with_witnesses`).
 """

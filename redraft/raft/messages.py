@@ -80,7 +80,7 @@ class ConfState(msgspec.Struct, frozen=True, array_like=True):
 
 OUTSIDE = ConfState(is_unknown=True)
 """The first configuration of a member that has nothing: it never was in the group, or was taken out and has deleted its
-data. It votes for nobody, unless it has forgotten that it was made a voter (`raft.forgetting`). It takes a snapshot
+data. It votes for nobody, unless it has forgotten that it was made a voter (`raft.amnesia`). It takes a snapshot
 only, since only that tells it who is in the group. (If it began with the group's first members, it might take itself
 for one of them, and form a majority with others that are as empty.)"""
 

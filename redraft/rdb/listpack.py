@@ -24,7 +24,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable
 
-from redraft.integers import parse_int64
+from redraft.common.integers import parse_int64
 from redraft.rdb.errors import PayloadError
 
 END = b"\xff"

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from redraft.integers import parse_int64
+from redraft.common.integers import parse_int64
 from redraft.rdb import decode, listpack, stream, types
 from redraft.rdb.contents import Content, HashContent, SetContent
 from redraft.rdb.errors import PayloadError

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from redraft.integers import INT64_MAX
+from redraft.common.integers import INT64_MAX
 from redraft.rdb import stream_node
 from redraft.rdb.contents import Content, StreamContent, StreamGroup, StreamNode, StreamPending
 from redraft.rdb.errors import PayloadError

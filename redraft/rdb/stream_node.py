@@ -15,7 +15,7 @@ node's last entry, otherwise before all others.
 
 from __future__ import annotations
 
-from redraft.integers import parse_int64
+from redraft.common.integers import parse_int64
 from redraft.rdb import listpack
 from redraft.rdb.contents import StreamNode
 from redraft.rdb.errors import PayloadError

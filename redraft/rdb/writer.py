@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from redraft.integers import parse_int64
+from redraft.common.integers import parse_int64
 
 _INTEGER_TEXT_MAX = 11
 _INT32_MAX = (1 << 31) - 1

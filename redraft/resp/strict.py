@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 
-from redraft.integers import parse_int64
+from redraft.common.integers import parse_int64
 
 INLINE_MAX_BYTES = 64 * 1024
 """PROTO_INLINE_MAX_SIZE: the longest inline request, and the longest length line."""

@@ -32,50 +32,50 @@ from typing import TYPE_CHECKING
 import trio
 from msgspec import structs
 
-from redraft.clock import SystemClock
 from redraft.cluster.placement import first_members
+from redraft.common.clock import SystemClock
+from redraft.config.scalar_types import OptionError
+from redraft.config.settings import Settings
 from redraft.errors import DAMAGE_ADVICE, OLD_COPY, DamagedDataError, OldCopyError, RedraftError, UserError
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.levels import LOG_CHECKSUMS, SIDELOADING
-from redraft.node.calling import RemovedError
-from redraft.node.composition import Stored, add_groups, begin_to_serve, flush_at_stop, new_node
-from redraft.node.families.all import TABLE
-from redraft.node.jobs import Job
+from redraft.node.base.jobs import Job
+from redraft.node.commands.all import TABLE
+from redraft.node.lifecycle import Stored, add_groups, begin_to_serve, flush_at_stop, new_node
+from redraft.node.loop.shutdown import ShutdownRequest
 from redraft.node.node import Node
-from redraft.node.peer_greeting import Cluster
-from redraft.node.side import Side
-from redraft.node.stopping import ShutdownRequest
-from redraft.option_kinds import OptionError
+from redraft.node.peers.dialer import RemovedError
+from redraft.node.shards.context import Side
+from redraft.node.transport.handshake import Cluster
 from redraft.raft.messages import ConfState, SnapshotMeta
-from redraft.server import capacity, garbage, supervisor
-from redraft.server.archive import Archive
-from redraft.server.callers import listen_for_members
-from redraft.server.certificates import Certificates
-from redraft.server.control_client import ControlClient
-from redraft.server.copies import Copies
-from redraft.server.descriptors import make_room
-from redraft.server.dialing import keep_links
-from redraft.server.first_start import may_found_again, members_to_found, open_directory
-from redraft.server.listeners import announce, bind_listeners, guard_bind, own_address
-from redraft.server.migrations import Migrations
-from redraft.server.persistence import Persistence
-from redraft.server.process import SystemProcess, resident_bytes
-from redraft.server.promises import PromisesFile
-from redraft.server.pulse_keeper import keep_pulse
-from redraft.server.reactor import Reactor
-from redraft.server.recovery import complete_recovery
-from redraft.server.scrubber import Scrubber
-from redraft.server.shard_storage import DiskShardStorage, new_shard, open_shard, shard_groups
-from redraft.server.snapshot_queue import SnapshotQueue
-from redraft.server.snapshots import Place, SnapshotReceiver, send_snapshot
-from redraft.settings import Settings
+from redraft.server.loop.peer_dialer import keep_links
+from redraft.server.loop.reactor import Reactor
+from redraft.server.net.certificates import Certificates
+from redraft.server.net.listeners import announce, bind_listeners, guard_bind, own_address
+from redraft.server.process_info import SystemProcess, resident_bytes
+from redraft.server.processes.control_client import ControlClient
+from redraft.server.recovery.force_new_cluster import complete_recovery
+from redraft.server.sidecars.archiver import Archive
+from redraft.server.sidecars.keepalive import keep_pulse
+from redraft.server.startup.identity import may_found_again, members_to_found, open_directory
+from redraft.server.startup.member_probe import listen_for_members
+from redraft.server.store.log_writer import Persistence
+from redraft.server.store.scrubber import Scrubber
+from redraft.server.store.shard_storage import DiskShardStorage, new_shard, open_shard, shard_groups
+from redraft.server.store.watermark_file import PromisesFile
+from redraft.server.system import capacity, gc_control, sd_notify
+from redraft.server.system.fd_limits import make_room
+from redraft.server.transfer.migrate import Migrations
+from redraft.server.transfer.rdb_sync import Copies
+from redraft.server.transfer.snapshot_queue import SnapshotQueue
+from redraft.server.transfer.snapshots import Place, SnapshotReceiver, send_snapshot
 from redraft.storage.directory import FORMAT, FORMAT_WITH_CHECKSUMS, DataDirectory, NodeIdentity
 from redraft.storage.group_log import GroupLog
 from redraft.storage.log_store import LogStore, measure_fsync_us
 from redraft.storage.open_images import OpenImages
 
 if TYPE_CHECKING:
-    from redraft.server.http_port import HttpPort
+    from redraft.server.web.listener import HttpPort
 
 log = logging.getLogger("redraft.server")
 
@@ -152,7 +152,7 @@ class App:
                 node.shared_config = self._control = ControlClient.register(settings)
                 reactor = Reactor(node, persistence, listeners, certificates)
                 self._scrubber = Scrubber(node, store, storages, reactor.wake)
-                garbage.take_over()
+                gc_control.take_over()
                 trio.run(self._serve, node, reactor, persistence, http)
                 if node.members.was_removed() or isinstance(self._failure, RemovedError):
                     directory.become(structs.replace(directory.identity, removed=True))
@@ -296,7 +296,7 @@ class App:
             if http is not None:
                 start_work(partial(http.run, node, reactor))  # turns stay short for good: a request takes many
             announce(reactor.acceptor.listeners)
-            supervisor.tell("READY=1")
+            sd_notify.tell("READY=1")
 
     def _listen_again(self, node: Node, reactor: Reactor, refusal: str) -> None:
         """CONFIG SET has changed where clients connect. Raises OptionError, and then they connect where they did."""
@@ -342,7 +342,7 @@ class App:
         while True:
             await reactor.pause(HOUSEKEEPING_SECONDS)
             rounds += 1
-            supervisor.tell("STOPPING=1" if reactor.stopping else "WATCHDOG=1")
+            sd_notify.tell("STOPPING=1" if reactor.stopping else "WATCHDOG=1")
             reactor.close_idle()
             reactor.writer.backpressure.release_stalled()
             self._maybe_raise_format()
@@ -355,7 +355,7 @@ class App:
                 node.shutdown_requested = ShutdownRequest(flush=True, session=None)
                 reactor.wake()
             if rounds % COLLECT_EVERY == 0:
-                garbage.collect_young()
+                gc_control.collect_young()
                 if self._process.sample(node):
                     await trio.to_thread.run_sync(self._process.give_back)
                 self._migrations.kept.close_idle()
@@ -376,7 +376,7 @@ def _open_http(settings: Settings, certificates: Certificates) -> HttpPort | Non
     """The port for HTTP, where there shall be one; only then what it needs is loaded. Raises UserError."""
     if settings.http_port < 0:
         return None
-    from redraft.server.http_port import HttpPort
+    from redraft.server.web.listener import HttpPort
 
     return HttpPort(settings, certificates)
 

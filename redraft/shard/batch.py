@@ -12,7 +12,7 @@ Invariants: `items` is in execution order; `fragments` packs exactly the writes 
 call for several that were joined; a batch with `index` was proposed under `term` and takes no further writes, but may
 still take unlogged items until it is applied.
 
-A script is *tried* before it can be logged (`shard.trial`): its place among the fragments is empty until then. A
+A script is *tried* before it can be logged (`shard.speculation`): its place among the fragments is empty until then. A
 transaction that watches a key with a deadline is left out if the key expires by the time of the entry (`expire`).
 """
 
@@ -24,7 +24,7 @@ from typing import Any, NamedTuple
 from redraft.commands.command import Command, Kind, Reply
 from redraft.commands.joined import Joined
 from redraft.ids import Index, Term
-from redraft.keyspace.trial import KeyspaceTrial
+from redraft.keyspace.undo_log import KeyspaceTrial
 from redraft.keyspace.waiters import Place
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard import entry
@@ -84,7 +84,7 @@ class Expiring(NamedTuple):
 
 class Tried(NamedTuple):
     """An item of tried commands, or a transaction with some: what is logged of it is known after the trial
-    (`shard.trial`)."""
+    (`shard.speculation`)."""
 
     item: int
     """Its position among the items."""
@@ -166,7 +166,7 @@ class Batch:
         """The items that must be tried before the batch can be logged."""
         self.expiring: list[Expiring] = []
         self.reserved_bytes = self.expected_bytes = self.inflow_bytes = 0
-        """Estimates (`node.write_quota`): the growth from admitted writes, the growth from writes that are still to be
+        """Estimates (`node.replica.write_quota`): the growth from admitted writes, the growth from writes that are still to be
         tried, and how much both can add to a single key."""
         self.relocates = False
         """Whether its writes may move data of any size from one key to another."""

@@ -33,18 +33,18 @@ from redraft.commands.table import CommandTable
 from redraft.commands.traits import NAMES_WAITER
 from redraft.errors import CommandError, StorageError
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.uses import KeyspaceUses
+from redraft.keyspace.usage import KeyspaceUses
 from redraft.keyspace.waiters import Place, Waiter
 from redraft.resp.budget import TOO_LARGE, TOO_LARGE_AFTER_WRITE, ReplyBudget, reply_bytes
 from redraft.resp.reply import OK
 from redraft.shard.batch import Batch, Takers, Transaction
 from redraft.shard.entry import EntryHeader, LoggedRun
 from redraft.shard.error_counts import ErrorCounts
+from redraft.shard.event_emitter import Witness
 from redraft.shard.lookups import Lookups
-from redraft.shard.present import Present
+from redraft.shard.read_clock import Present
 from redraft.shard.slot_figures import SlotFigures
 from redraft.shard.used_keys import note
-from redraft.shard.witness import Witness
 from redraft.values import codec
 
 log = logging.getLogger("redraft.shard")

@@ -49,7 +49,7 @@ from redraft.raft.ready import Ready
 from redraft.shard import entry
 from redraft.shard.batch import Batch, Takers, Transaction
 from redraft.shard.executor import Executor
-from redraft.shard.trial import GivenUpError, Trial
+from redraft.shard.speculation import GivenUpError, Trial
 
 BATCH_BYTES = 4 * 1024 * 1024
 """A batch that has logged this much is closed, so an entry exceeds this size by its last addition at most."""

@@ -8,11 +8,11 @@ clocks do, and only the offset is changed:
   early, except by the drift of two clocks, and may be late by any time; so a report that is ahead of what was expected
   counts at once, and one that is behind moves the expectation no faster than clocks may drift. The error that remains
   is the shortest recent delay. So whoever leads next goes on where the last leader stood, without a leap or a stall.
-* *drawn*. The leader moves the offset towards what a majority's wall clocks say (`node.clocks`), by no more than
+* *drawn*. The leader moves the offset towards what a majority's wall clocks say (`node.replica.shard_clock`), by no more than
   `DRAWN_PPM` of the time that passes: a time to live of up to a thousand seconds is right within a second also while
   it is drawn, and a longer one within a thousandth of itself.
 * *raised*. A replica raises it to the time of an entry that was applied, which is never ahead of its leader's clock.
-* *set*. This is a leap, made only when no replica has the clock running; `node.clocks` says who sets it, and when.
+* *set*. This is a leap, made only when no replica has the clock running; `node.replica.shard_clock` says who sets it, and when.
 
 A leader's time never goes back: where it is drawn back, it goes more slowly. A follower's expectation may.
 

@@ -1,4 +1,4 @@
-"""Which keys commands use, for the policy by which keys are evicted (`keyspace.uses`)."""
+"""Which keys commands use, for the policy by which keys are evicted (`keyspace.usage`)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from redraft.commands.command import Command
 from redraft.commands.context import Context
 from redraft.commands.traits import LOOKS_ONLY, REACHES_OTHERS
 from redraft.errors import CommandError
-from redraft.keyspace.uses import KeyspaceUses
+from redraft.keyspace.usage import KeyspaceUses
 
 
 def note(uses: KeyspaceUses, context: Context, command: Command, argvs: list[list[bytes]]) -> None:

@@ -9,7 +9,7 @@ At the end the dropped ranges are compacted, or each snapshot and each backup of
 rewrites the files at the edges of a range, and the newest ones, which span all slots, with the whole level below them.
 The others stay hard links; in a small image there may be none.
 
-Nothing here is atomic: the checkpoint must not be a shard's image before it is finished (`server.shard_storage`).
+Nothing here is atomic: the checkpoint must not be a shard's image before it is finished (`server.store.shard_storage`).
 """
 
 from __future__ import annotations

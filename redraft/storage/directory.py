@@ -4,7 +4,7 @@
 LOCK              held by the process that uses the directory; holds its process id
 node.json         format version, node id, cluster id, incarnation; with a checksum, and a copy, node.json.2
 peers.json        the incarnations of the nodes that this one has met
-lives.json        what the logs had at the last starts, and what the node has forgotten (see `node.memory`)
+lives.json        what the logs had at the last starts, and what the node has forgotten (see `node.peers.amnesia`)
 promises.json     what the other nodes are known to have promised; it may be behind
 joining.json      the incarnation by which a new node asks a cluster to take it in; gone when it is told who it is
 log/              the Raft logs of all groups
@@ -64,7 +64,7 @@ class NodeIdentity(msgspec.Struct, frozen=True):
     incarnation: str = ""
     """A random name of the directory, from when it was made. A node that comes back with another has lost its data."""
     recovering: bool = False
-    """The node is being made a cluster of its own; a start that finds this completes it (see `server.recovery`)."""
+    """The node is being made a cluster of its own; a start that finds this completes it (see `server.recovery.force_new_cluster`)."""
     founding: bool = False
     """Whether the node is founding a cluster with others, and not all of them have let it in yet. Until then it has no
     vote and no data."""
@@ -80,7 +80,7 @@ class NodeIdentity(msgspec.Struct, frozen=True):
     removed: bool = False
     """Whether the node was taken out of its cluster, as far as it has heard: nobody counts on what it has."""
     unfinished: bool = False
-    """Whether the directory is still being made of copies (`server.restoring`): it lacks what is not there yet."""
+    """Whether the directory is still being made of copies (`server.recovery.restore`): it lacks what is not there yet."""
     incarnations: dict[int, str] = {}
     """The incarnations of the members when this node joined, as the cluster has told them."""
 

@@ -21,7 +21,7 @@ write buffers, is read twice.
 Damage while the node runs. A read may meet a damaged block, and RocksDB refuses all writes once it has met one itself.
 Then the store is copied as far as it can be read (`log_copy`), and closed for good; the node's thread does nothing else
 meanwhile. The read or the write is tried once more in the copy, which stands beside the store and has a *gap* for what
-could not be read. The node closes the gaps (`node.log_damage`). When none is left the copy is synced, the two
+could not be read. The node closes the gaps (`node.loop.log_repair`). When none is left the copy is synced, the two
 directories change places in one step, and the damaged one is deleted. Until then a start finds the damaged store, and
 nothing of what was written since: the node must not take that for durable.
 

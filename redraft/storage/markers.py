@@ -1,6 +1,6 @@
 """The files beside a shard's image that tell of a replacement which is not finished.
 
-A node writes them, and its next start does what is left (`server.shard_storage`). Whoever reads the directory of a
+A node writes them, and its next start does what is left (`server.store.shard_storage`). Whoever reads the directory of a
 stopped node must heed them, too (`stopped`).
 """
 

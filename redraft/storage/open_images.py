@@ -5,7 +5,7 @@ they are needed, which takes 30 ms or more. Below the limit, an image is closed 
 it for a minute.
 
 An image that is in use stays open beyond the limit, and a snapshot's copy is not counted. These are few: a node flushes
-four shards and sends four snapshots at a time (`server.snapshot_queue`), and each other node sends it one. Digests have
+four shards and sends four snapshots at a time (`server.transfer.snapshot_queue`), and each other node sends it one. Digests have
 no limit of their own: each client that waits for REDRAFT DIGEST holds one image open.
 
 Thread safety: whoever opens, closes or counts uses holds `lock`.

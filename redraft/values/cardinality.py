@@ -20,7 +20,7 @@ from __future__ import annotations
 import math
 import struct
 
-from redraft.integers import INT64_MAX
+from redraft.common.integers import INT64_MAX
 
 REGISTERS = 1 << 14
 RANK_BITS = 50

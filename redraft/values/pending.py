@@ -16,7 +16,7 @@ from collections.abc import Iterator, Sized
 from itertools import accumulate, pairwise
 from typing import NamedTuple, Self, TypeVar
 
-from redraft.integers import INT64_MAX, INT64_MIN
+from redraft.common.integers import INT64_MAX, INT64_MIN
 from redraft.values.stream_node import MAX_ID
 
 CHUNK_ENTRIES = 256

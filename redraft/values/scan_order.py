@@ -1,6 +1,6 @@
 """The members of a collection by place: the order in which SSCAN, HSCAN and ZSCAN walk through them.
 
-Theory. As for the keys of a database (`keyspace.key_places`), a member's *place* is computed from its bytes alone, and
+Theory. As for the keys of a database (`keyspace.scan_index`), a member's *place* is computed from its bytes alone, and
 a cursor is the place where the scan goes on. So a member that is there from the first call to the last is seen,
 whatever happens to the others: also if a command replaces the whole collection, and on another node.
 

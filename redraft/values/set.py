@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import ClassVar, Self
 
+from redraft.common.integers import parse_int64
 from redraft.errors import DamagedDataError
-from redraft.integers import parse_int64
 from redraft.values import codec, slices
 from redraft.values.members import Members
 from redraft.values.thresholds import DEFAULT, Thresholds

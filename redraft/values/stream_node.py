@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 
-from redraft.integers import parse_int64
+from redraft.common.integers import parse_int64
 from redraft.values.thresholds import Thresholds
 
 Fields = tuple[bytes, ...]

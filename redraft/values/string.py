@@ -7,7 +7,7 @@ become `raw`, and OBJECT ENCODING shows it.
 
 from __future__ import annotations
 
-from redraft.integers import parse_int64
+from redraft.common.integers import parse_int64
 from redraft.values.value import StringValue
 
 EMBSTR_MAX_BYTES = 44

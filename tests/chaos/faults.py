@@ -21,8 +21,8 @@ from chaos.heavy import Heavy
 from chaos.members import Members
 from chaos.nodes import Nodes
 from chaos.replicas import shuffle
+from redraft.cluster.descriptions import slots_in_words
 from redraft.cluster.even_slots import plan
-from redraft.cluster.words import slots_in_words
 from redraft.ids import SLOT_COUNT
 from support.processes import ReplyError
 

@@ -28,7 +28,7 @@ from redis.backoff import NoBackoff
 from redis.cluster import RedisCluster
 from redis.retry import Retry
 
-from redraft.cli.client import NodeClient, maps, pairs
+from redraft.cli.common.client import NodeClient, maps, pairs
 from support import packages
 
 NAMES = ("RedisCluster", "ioredis", "redis-benchmark")

@@ -25,7 +25,7 @@ from chaos.network import Network
 from chaos.nodes import Nodes
 from chaos.shards import SETTLE_SECONDS
 from chaos.verdict import bad_lines
-from redraft.cli.client import NodeClient
+from redraft.cli.common.client import NodeClient
 from support.command_line import redraft
 
 NODES, SHARDS = 6, 8

@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from redraft.addresses import split_address
-from redraft.cli.cluster import COMMANDS
+from redraft.cli.commands.cluster import COMMANDS
 from redraft.cli.main import MODULES
+from redraft.common.addresses import split_address
 from redraft.errors import UserError
-from redraft.server.restoring import require_empty
+from redraft.server.recovery.restore import require_empty
 
 MISTAKES = [
     (("server", "--bogus", "1"), "Bad directive or wrong number of arguments"),

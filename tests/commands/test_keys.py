@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.errors import CommandError
-from redraft.keyspace.graveyard import LARGE_MEMBERS
+from redraft.keyspace.lazy_free import LARGE_MEMBERS
 from redraft.resp.reply import OK, Status
 from redraft.values.set import Set
 from support.shell import AnyShell, Shell, words

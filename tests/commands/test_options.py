@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from redraft.node.families.all import TABLE
+from redraft.node.commands.all import TABLE
 
 
 @pytest.mark.parametrize(

@@ -8,8 +8,8 @@ from collections.abc import Iterator
 import pytest
 
 from redraft.commands import keys
-from redraft.keyspace import key_order, key_places
-from redraft.keyspace.key_places import place_of
+from redraft.keyspace import key_order, scan_index
+from redraft.keyspace.scan_index import place_of
 from redraft.values import scan_order
 from support.shell import AnyShell, Shell
 from support.tries import tries
@@ -72,7 +72,7 @@ def test_a_walk_may_be_of_one_type(either: AnyShell) -> None:
     assert [key for keys in scan(either, "TYPE", "nothing") for key in keys] == []
 
 
-@pytest.mark.parametrize("cursor", ["18446744073709551615", "-1", "", str(key_places.PLACES)])
+@pytest.mark.parametrize("cursor", ["18446744073709551615", "-1", "", str(scan_index.PLACES)])
 def test_a_cursor_that_no_scan_answers_starts_over(shell: Shell, cursor: str) -> None:
     shell("MSET", "a", 1, "b", 2)
     assert shell("SCAN", cursor)[1] == [b"a", b"b"]
@@ -153,10 +153,10 @@ def test_a_walk_answers_every_key_that_is_there_throughout(
     """Whatever happens meanwhile, and with another COUNT at each call; and it answers no key that is not there."""
     rng = random.Random(seed)
     monkeypatch.setattr(key_order, "RUN_KEYS", rng.choice([8, 1024]))
-    monkeypatch.setattr(key_places, "ONE_LIST_KEYS", rng.choice([30, 1024]))
-    monkeypatch.setattr(key_places, "CROWDED_KEYS", rng.choice([10, 100]))
-    monkeypatch.setattr(key_places, "DELETIONS_A_SWEEP", 5)
-    monkeypatch.setattr(key_places, "SWEPT_KEYS", 20)
+    monkeypatch.setattr(scan_index, "ONE_LIST_KEYS", rng.choice([30, 1024]))
+    monkeypatch.setattr(scan_index, "CROWDED_KEYS", rng.choice([10, 100]))
+    monkeypatch.setattr(scan_index, "DELETIONS_A_SWEEP", 5)
+    monkeypatch.setattr(scan_index, "SWEPT_KEYS", 20)
     monkeypatch.setattr(keys, "SCAN_AT_ONCE", rng.choice([1, 60]))
     crowd = Crowd(shell, rng)
     for _ in range(60):

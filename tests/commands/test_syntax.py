@@ -6,7 +6,7 @@ import pytest
 
 from redraft.commands import syntax
 from redraft.commands.syntax import Argument, parse, usage
-from redraft.node.families.all import TABLE
+from redraft.node.commands.all import TABLE
 
 KEY = Argument("key", "key", key_spec=0)
 COUNT = Argument("count", "integer")

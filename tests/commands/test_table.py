@@ -20,7 +20,7 @@ from redraft.commands.table import CommandTable, command, container
 from redraft.commands.traits import BY_NODE, TRIED
 from redraft.errors import CommandError
 from redraft.levels import NEWEST
-from redraft.node.families.all import TABLE
+from redraft.node.commands.all import TABLE
 from redraft.resp.budget import ReplyBudget
 from redraft.resp.reply import Map, Status
 from support.processes import RedisServer

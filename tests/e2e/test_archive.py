@@ -14,8 +14,8 @@ import pytest
 import redis
 import trio
 
-from redraft.cli.offline import moment
-from redraft.server.archive import Archive
+from redraft.cli.common.offline import moment
+from redraft.server.sidecars.archiver import Archive
 from support.certificates import Authority
 from support.command_line import redraft
 from support.processes import Server

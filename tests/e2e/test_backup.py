@@ -17,12 +17,12 @@ from typing import Any
 import pytest
 from storage.test_checkpoints import flip
 
+from redraft.cli.backup.capture import Taker
 from redraft.cli.backup.follower import Follower
 from redraft.cli.backup.objects import Directory
 from redraft.cli.backup.source import Source
 from redraft.cli.backup.store import Store
-from redraft.cli.backup.take import Taker
-from redraft.cli.client import Reacher
+from redraft.cli.common.client import Reacher
 from support.command_line import redraft, told
 from support.processes import Server
 from support.real_cluster import eventually, now_ms

@@ -10,7 +10,7 @@ from runpy import run_path
 import pytest
 import redis
 
-from redraft.node.peer_greeting import VERSION
+from redraft.node.transport.handshake import VERSION
 from redraft.shard.entry import pack
 from support.processes import Connection, ReplyError, Server, free_port
 from support.real_cluster import PATIENCE_SECONDS, RealCluster, digest, eventually, insist, tells_of_lost_leader

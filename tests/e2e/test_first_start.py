@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from redraft.cli.client import NodeClient, Tls
+from redraft.cli.common.client import NodeClient, Tls
 from redraft.errors import UserError
 from support.certificates import Authority
 from support.processes import START_SECONDS, Server, free_port
@@ -18,7 +18,7 @@ from support.real_cluster import eventually
 
 LONG_PROBE = f"""
 from redraft.__main__ import main
-from redraft.server import callers
+from redraft.server.startup import member_probe
 callers.LISTEN_SECONDS = {START_SECONDS}
 raise SystemExit(main())
 """

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from redraft.cli.transfer.change_lane import ChangeLane
-from redraft.cli.transfer.lane import Batch
-from redraft.cli.transfer.loading import Loading
+from redraft.cli.transfer.loader import Loading
+from redraft.cli.transfer.pipeline import Batch
+from redraft.cli.transfer.replay_pipeline import ChangeLane
 from redraft.rdb import file_writer
 from redraft.rdb.contents import ListContent, SetContent, StringContent
 from redraft.rdb.encode import encode
@@ -99,7 +99,7 @@ def test_a_node_dies_while_commands_are_executed(tmp_path: Path, monkeypatch: py
 
     sent: list[ChangeLane] = []
     monkeypatch.setattr(ChangeLane, "send", kill_on_the_way)
-    monkeypatch.setattr("redraft.cli.transfer.change_lane.BATCH_COMMANDS", 50)
+    monkeypatch.setattr("redraft.cli.transfer.replay_pipeline.BATCH_COMMANDS", 50)
     try:
         for node in cluster.ports:
             cluster.start(node, "--initial-shards", "4")

@@ -31,8 +31,8 @@ def getaddrinfo(host, port, *rest, **more):
     return of_names("127.0.0.1" if host in names else host, port, *rest, **more)
 socket.getaddrinfo, socket.gethostname = getaddrinfo, lambda: os.environ["HOSTNAME"]
 if "ACCOUNT" in os.environ:
-    import redraft.cli.kubernetes
-    redraft.cli.kubernetes.ACCOUNT = pathlib.Path(os.environ["ACCOUNT"])
+    import redraft.cli.common.kubernetes
+    redraft.cli.common.kubernetes.ACCOUNT = pathlib.Path(os.environ["ACCOUNT"])
 """
 """Every name of the cluster is this machine; each node has a port of its own."""
 STATEFUL_SET = "/apis/apps/v1/namespaces/db/statefulsets/redraft"

@@ -22,7 +22,7 @@ from support.processes import Server, free_port
 PATIENCE_SECONDS = 120
 LISTENS_LONG = f"""
 from redraft.__main__ import main
-from redraft.server import callers
+from redraft.server.startup import member_probe
 callers.LISTEN_SECONDS = {PATIENCE_SECONDS}
 raise SystemExit(main())
 """

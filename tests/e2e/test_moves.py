@@ -12,8 +12,8 @@ import pytest
 import redis
 from redis.cluster import ClusterNode, RedisCluster
 
-from redraft.cli.client import NodeClient
-from redraft.cli.slot_moves import move
+from redraft.cli.commands.slots import move
+from redraft.cli.common.client import NodeClient
 from support.processes import Connection, ReplyError
 from support.real_cluster import PATIENCE_SECONDS, RealCluster
 

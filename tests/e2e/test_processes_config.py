@@ -11,7 +11,7 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
-from redraft.settings import Settings
+from redraft.config.settings import Settings
 from support.command_line import redraft, told
 from support.processes import Connection, Server, free_port
 from support.real_cluster import PATIENCE_SECONDS, eventually

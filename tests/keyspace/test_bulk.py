@@ -7,11 +7,11 @@ from unittest import mock
 
 import pytest
 
-from redraft.keyspace import bulk, key_places
+from redraft.keyspace import bulk, scan_index
 from redraft.keyspace.bulk import Gathered, Span
 from redraft.keyspace.database import Database
-from redraft.keyspace.key_places import CRC_BITS, PLACES, place_of
 from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.scan_index import CRC_BITS, PLACES, place_of
 from redraft.slots import key_slot
 from redraft.values import codec
 from support.tries import tries
@@ -22,8 +22,8 @@ TWINS = [b"{t}plumless", b"{t}buckeroo"]
 
 @pytest.fixture(autouse=True)
 def _short_lists(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(key_places, "ONE_LIST_KEYS", 300)
-    monkeypatch.setattr(key_places, "CROWDED_KEYS", 100)
+    monkeypatch.setattr(scan_index, "ONE_LIST_KEYS", 300)
+    monkeypatch.setattr(scan_index, "CROWDED_KEYS", 100)
 
 
 def contents(random: Random) -> dict[bytes, tuple[bytes, int | None]]:
@@ -98,13 +98,13 @@ def test_all_replicas_delete_the_same_keys_of_slots_and_their_next_flush_knows(s
 
 
 def test_a_list_of_places_is_put_in_order_once_however_few_keys_go_at_a_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(key_places, "ONE_LIST_KEYS", 1000)
+    monkeypatch.setattr(scan_index, "ONE_LIST_KEYS", 1000)
     database = Database(1)
     keys = [b"%d" % number for number in range(500)]
     database.replace_all(keys, keys)
-    with mock.patch.object(key_places, "_places_of", side_effect=key_places._places_of) as places_of:
+    with mock.patch.object(scan_index, "_places_of", side_effect=scan_index._places_of) as places_of:
         for gone in range(10, 500, 10):
-            assert database.delete_first(0, key_places.PLACES, 10) == 10
-            assert {*database.keys_from(b"")} == {*sorted(keys, key=key_places.place_of)[gone:]}
+            assert database.delete_first(0, scan_index.PLACES, 10) == 10
+            assert {*database.keys_from(b"")} == {*sorted(keys, key=scan_index.place_of)[gone:]}
     assert places_of.call_count == 1
     database.check()

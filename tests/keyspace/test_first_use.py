@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from redraft.keyspace.keyspace import Keyspace
-from redraft.keyspace.trial import KeyspaceTrial
+from redraft.keyspace.undo_log import KeyspaceTrial
 from redraft.keyspace.waiters import Waiter
 from support.observer import Observer
 

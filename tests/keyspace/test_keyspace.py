@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from redraft.errors import DamagedDataError
-from redraft.keyspace.graveyard import LARGE_MEMBERS
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
+from redraft.keyspace.lazy_free import LARGE_MEMBERS
 from redraft.values import codec
 from support.databases import by_number
 from support.observer import Observer

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from redraft.keyspace.database import Database
-from redraft.keyspace.key_places import PLACES
+from redraft.keyspace.scan_index import PLACES
 from redraft.slots import key_slot
 
 KEYS = [b"%d" % number for number in range(300)] + [b"{tag}%d" % number for number in range(100)]

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from oracle.test_live_import_against_redis import everything
-from redraft.cli.transfer.changing import Changing
+from redraft.cli.transfer.change_applier import Changing
 from redraft.cli.transfer.cross_shard import CrossShard
 from redraft.cli.transfer.cut_over import WritePause
 from redraft.cli.transfer.deadlines import Deadlines
-from redraft.cli.transfer.loading import Loading
+from redraft.cli.transfer.loader import Loading
 from redraft.cli.transfer.replay import Replay
 from support.command_line import redraft
 from support.processes import Connection, RedisServer, Server
@@ -88,7 +88,7 @@ def migration(
     program = server_program(getattr(request, "param", "redis7"))
     source = RedisServer(tmp_path, "--repl-diskless-sync", "no", "--hz", "100", program=program)
     monkeypatch.setattr("redraft.cli.transfer.replica_link.ACK_SECONDS", 0.1)
-    monkeypatch.setattr("redraft.cli.transfer.bookmark.SILENT_SECONDS", 0)
+    monkeypatch.setattr("redraft.cli.transfer.resume_offset.SILENT_SECONDS", 0)
     if "sharded" in request.fixturenames:
         server = request.getfixturevalue("sharded")
     pair = Migration(source, server, monkeypatch)

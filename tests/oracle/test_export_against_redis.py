@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from oracle.comparing import TypedConnection, same_examples
 from oracle.test_import_against_redis import dump_of, everything, fill, load, values
-from redraft.cli import exporting
+from redraft.cli.commands import export_data
 from redraft.rdb import payload
 from redraft.rdb.contents import Content
 from support.command_line import redraft, told
@@ -110,13 +110,13 @@ def test_slots_that_move_meanwhile_spoil_it(
     start: Callable[..., Server], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = start()  # the one that other tests share must keep its single shard
-    address, take = f"127.0.0.1:{server.port}", exporting._take
+    address, take = f"127.0.0.1:{server.port}", export_data._take
 
     def take_and_split(*arguments: Any) -> None:
         take(*arguments)
         eventually(lambda: Connection(server.port)("REDRAFT", "SPLIT", 1) == [1])
 
-    monkeypatch.setattr(exporting, "_take", take_and_split)
+    monkeypatch.setattr(export_data, "_take", take_and_split)
     status, said = redraft("export", "--rdb", tmp_path / "dump.rdb", "-a", address)
     assert (status, said.startswith("redraft: slots have gone from one shard to another meanwhile")) == (4, True), said
     assert list(tmp_path.glob("dump*")) == []

@@ -168,5 +168,5 @@ def test_keys_are_hit_and_missed_by_the_same_commands(server: Server, redis_serv
 
 def test_config_tells_of_every_option_that_redis_tells_of(server: Server, redis_server: RedisServer) -> None:
     mine, real = (set(TypedConnection(port)("CONFIG", "GET", "*")[1][::2]) for port in (server.port, redis_server.port))
-    left_out = {b"tls-replication", b"tls-ciphersuites"}  # see `redraft.options`
+    left_out = {b"tls-replication", b"tls-ciphersuites"}  # see `redraft.config.options`
     assert real - mine == left_out

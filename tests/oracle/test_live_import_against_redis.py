@@ -16,9 +16,9 @@ import pytest
 from oracle.comparing import TypedConnection, state
 from oracle.test_import_against_redis import everything as all_of
 from oracle.test_import_against_redis import fill
-from redraft.cli.transfer.changing import Changing
+from redraft.cli.transfer.change_applier import Changing
 from redraft.cli.transfer.command_stream import Change
-from redraft.cli.transfer.loading import Loading
+from redraft.cli.transfer.loader import Loading
 from support.command_line import redraft, told
 from support.processes import RedisServer, Server, run_redraft
 from support.real_cluster import eventually
@@ -92,7 +92,7 @@ def test_key_after_key_where_there_may_be_no_replicas(
 ) -> None:
     fill(redis_server.port)
     TypedConnection(server.port)("FLUSHALL")
-    monkeypatch.setattr("redraft.cli.transfer.scanned.LARGE_BYTES", 20_000)
+    monkeypatch.setattr("redraft.cli.transfer.scan_source.LARGE_BYTES", 20_000)
     target = ("-a", f"127.0.0.1:{server.port}", "--scan")
     report = told("import", f"redis://127.0.0.1:{redis_server.port}", *target)
     assert (report["refused"], report["types"]["stream"], report["functions"]) == (0, 2, 1)
@@ -219,7 +219,7 @@ def test_an_import_that_was_killed_goes_on_where_it_was(
     words = ended(target, begin_another)
     rounds = int(TypedConnection(source.port)("GET", "counter"))
     eventually(lambda: int(TypedConnection(source.port)("GET", "counter")) > rounds + 10)
-    monkeypatch.setattr("redraft.cli.transfer.bookmark.SILENT_SECONDS", 0.0)
+    monkeypatch.setattr("redraft.cli.transfer.resume_offset.SILENT_SECONDS", 0.0)
     report = told(*words)
     assert report["undone"] == 0
     assert b"sync_full:1" in TypedConnection(source.port)("INFO", "stats")
@@ -230,7 +230,7 @@ def test_an_import_that_was_killed_goes_on_where_it_was(
 def test_an_import_cannot_go_on_without_the_changes_that_it_has_missed(
     source: RedisServer, tmp_path: Path, ended: Callable[..., list[str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("redraft.cli.transfer.bookmark.SILENT_SECONDS", 0.0)
+    monkeypatch.setattr("redraft.cli.transfer.resume_offset.SILENT_SECONDS", 0.0)
     target = Server(tmp_path / "target").wait_ready()
     words, asked = ended(target), TypedConnection(source.port)
     asked("CONFIG", "SET", "repl-backlog-size", 16384)

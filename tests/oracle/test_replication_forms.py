@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from redraft.cli.transfer.loading import Loading
+from redraft.cli.transfer.loader import Loading
 from support.command_line import redraft, told
 from support.processes import Connection, RedisServer, ReplyError, Server
 from support.releases import RELEASES, server_program

@@ -45,7 +45,7 @@ class Member:
         self.image: tuple[list[Entry], ConfState] = ([], conf)
         self.unsynced: deque[Ready] = deque()
         self.had = Position()
-        """The end of the log that it had when it was taken out of the group (`node.memory` keeps that)."""
+        """The end of the log that it had when it was taken out of the group (`node.peers.amnesia` keeps that)."""
         self.up = True
         self.start()
 

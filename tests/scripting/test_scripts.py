@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from redraft.errors import CommandError
-from redraft.node.families.connection import REDIS_VERSION
+from redraft.node.commands.connection import REDIS_VERSION
 from redraft.resp.encoder import encode
 from redraft.resp.reply import Map, SetReply, Status
 from redraft.scripting.interpreter import Interpreter

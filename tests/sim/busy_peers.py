@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from redraft.node.busy_responder import BusyResponder
+from redraft.node.forwarding.busy_responder import BusyResponder
 
 if TYPE_CHECKING:
     from redraft.ids import NodeId
-    from redraft.node.forwarded import ForwardedRequest
-    from redraft.node.peers import Request
+    from redraft.node.dispatch.forward_request import ForwardedRequest
+    from redraft.node.transport.outbox import Request
     from sim.machine import Machine
 
 

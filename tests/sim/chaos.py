@@ -43,7 +43,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, NO_NODE, NodeId
-from redraft.node.peers import Frame, decode_frame
+from redraft.node.transport.outbox import Frame, decode_frame
 from redraft.raft.errors import RaftError
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import InstallSnapshot

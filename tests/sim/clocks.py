@@ -16,7 +16,7 @@ LOOK_NS = 200
 
 
 class SimClock:
-    """Implements `redraft.clock.Clock`."""
+    """Implements `redraft.common.clock.Clock`."""
 
     def __init__(self, events: Events, rate_ppm: int, wall_offset_ms: int) -> None:
         self._events = events

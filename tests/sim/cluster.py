@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Any
 from redraft.cluster.plan import next_place
 from redraft.commands import slot_moves
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, SLOT_COUNT, GroupId, NodeId
-from redraft.node import flusher, move_carrier, move_pace, move_parts, turns
+from redraft.node.clients import scheduler
+from redraft.node.migration import chunks, task, throttle
+from redraft.node.replica import flusher
 from redraft.raft.messages import AnyMessage
 from redraft.slots import in_ranges, key_slot
 from sim.any_commands import DATABASES
@@ -38,7 +40,7 @@ SETTINGS: dict[str, Any] = {
     "dir": "/redraft-data",
 }
 """Small logs and images, so that flushes and snapshots are frequent."""
-WHOLE = (turns.PIECE_BYTES, turns.SLOW_PIECE_BYTES, turns.SMALL_CHUNK_BYTES)
+WHOLE = (scheduler.PIECE_BYTES, scheduler.SLOW_PIECE_BYTES, scheduler.SMALL_CHUNK_BYTES)
 PIECES = (200, 50, 100)
 FOCUS_TRIES = 200
 MOVES_NS = 900 * SECOND
@@ -66,11 +68,13 @@ class Cluster:
         # A flush shall take many ticks, with writes between them.
         flusher.SLICE_UNITS, flusher.SLICE_NS = 8, 0
         # So shall a move, with a few dozen keys.
-        move_parts.PART_KEYS, move_parts.PART_BYTES = 2, 300
-        move_parts.QUIET_FACTOR, move_pace.BUSY_A_SECOND, move_carrier.PACED_CHANGES = 2, 20, 4
-        move_carrier.FEW_CHANGES, slot_moves.CLEARED_KEYS = 1, 5
+        chunks.PART_KEYS, chunks.PART_BYTES = 2, 300
+        chunks.QUIET_FACTOR, throttle.BUSY_A_SECOND, task.PACED_CHANGES = 2, 20, 4
+        task.FEW_CHANGES, slot_moves.CLEARED_KEYS = 1, 5
         # Some hundred bytes stand for more than a client's commands are parsed of at once.
-        turns.PIECE_BYTES, turns.SLOW_PIECE_BYTES, turns.SMALL_CHUNK_BYTES = PIECES if small_pieces else WHOLE
+        scheduler.PIECE_BYTES, scheduler.SLOW_PIECE_BYTES, scheduler.SMALL_CHUNK_BYTES = (
+            PIECES if small_pieces else WHOLE
+        )
         self.seed = seed
         self.groups = (CONFIG_GROUP, *(GroupId(FIRST_SHARD_GROUP + place) for place in range(shards)))
         self.first_groups = self.groups

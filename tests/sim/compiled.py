@@ -28,11 +28,11 @@ FOLDERS = ("raft", "resp", "keyspace", "shard", "cluster", "node")
 """Of redraft: what runs at each event."""
 SPLIT = frozenset(
     {
-        "redraft/cluster/config_group.py",
+        "redraft/cluster/metadata_group.py",
         "redraft/keyspace/keyspace.py",
-        "redraft/node/memory.py",
-        "redraft/node/peer_greeting.py",
-        "redraft/node/peers.py",
+        "redraft/node/peers/amnesia.py",
+        "redraft/node/transport/handshake.py",
+        "redraft/node/transport/outbox.py",
         "redraft/raft/membership.py",
         "redraft/shard/shard.py",
         "tests/sim/disk.py",
@@ -48,10 +48,10 @@ STRUCT = "(msgspec.Struct"
 UNCOMPILED = frozenset(
     {
         "redraft/resp/reply.py",  # inherits from built-in types
-        "redraft/shard/trial.py",  # inherits from a class with __slots__ that is not compiled
-        "redraft/node/process_facts.py",  # gives several names one value in a class
-        "redraft/node/script_calls.py",  # inherits from several classes
-        "redraft/node/script_slot.py",  # inherits from a class with __slots__ that is not compiled
+        "redraft/shard/speculation.py",  # inherits from a class with __slots__ that is not compiled
+        "redraft/node/base/process_info.py",  # gives several names one value in a class
+        "redraft/node/scripts/calls.py",  # inherits from several classes
+        "redraft/node/scripts/slot_check.py",  # inherits from a class with __slots__ that is not compiled
         "tests/sim/mutations.py",
         "tests/sim/compiled.py",
         "tests/sim/full_disks.py",  # inherits from a class that is not compiled

@@ -1,4 +1,4 @@
-"""Connections that a machine makes to another, and how it greets it: as `server.dialing`, in the node's words."""
+"""Connections that a machine makes to another, and how it greets it: as `server.loop.peer_dialer`, in the node's words."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 from redraft.errors import StorageError
 from redraft.ids import NodeId
-from redraft.node.calling import Call, NodeCaller, OutcastError
-from redraft.node.peer_greeting import NONCE_BYTES, GreetingError
+from redraft.node.peers.dialer import Call, NodeCaller, OutcastError
+from redraft.node.transport.handshake import NONCE_BYTES, GreetingError
 from redraft.resp.client import NOTHING, ErrorReply, ReplyReader
 from redraft.shard.entry import pack
 from sim.events import SECOND
@@ -131,7 +131,7 @@ class Dial:
 
 
 class PeerDial(Dial):
-    """A dial to another node, with the greeting of `node.peer_greeting`."""
+    """A dial to another node, with the greeting of `node.transport.handshake`."""
 
     purpose = b"FRAMES"
 

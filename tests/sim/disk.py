@@ -1,6 +1,6 @@
 """A machine's disk: what was written, what of it is durable, and what is left when the power fails.
 
-It stands for `storage.log_store` and `server.shard_storage`, with their durability. The log of all groups is one file
+It stands for `storage.log_store` and `server.store.shard_storage`, with their durability. The log of all groups is one file
 to which whole batches are appended: a power cut leaves those that were synced, and of the others any number from the
 front; the one that was torn is dropped by its checksum. The image changes as a whole or not at all, at the end of a
 flush, after the log up to there was synced; so does everything when a snapshot is installed. A process that dies leaves
@@ -20,7 +20,7 @@ from redraft.errors import DamagedDataError, StorageError
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, Index, NodeId
 from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
-from redraft.node.flusher import ImageDigest
+from redraft.node.replica.flusher import ImageDigest
 from redraft.raft.messages import OUTSIDE, ConfState, Entry, HardState, SnapshotMeta
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from sim.log_store import SimGroupLog
@@ -233,7 +233,7 @@ def copy_of(log: MemoryStorage) -> MemoryStorage:
 
 
 class SimShardStorage:
-    """A shard's image on a disk; implements `node.flusher.ShardStorage`."""
+    """A shard's image on a disk; implements `node.replica.flusher.ShardStorage`."""
 
     def __init__(self, disk: Disk, group: GroupId, log: SimGroupLog) -> None:
         self._disk = disk
@@ -356,7 +356,7 @@ class SimShardStorage:
 
 
 class SimImageWriter(RecordWriter):
-    """A flush in the making; implements `node.flusher.ImageWriter`."""
+    """A flush in the making; implements `node.replica.flusher.ImageWriter`."""
 
     def __init__(self, storage: SimShardStorage, disk: Disk, group: GroupId, *, is_new: bool) -> None:
         self._storage = storage

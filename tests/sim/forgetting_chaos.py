@@ -4,7 +4,7 @@ A copy is taken of a running machine's disk, and a while later the machine loses
 restored virtual machine or backup, or a disk that had lost writes. That is one machine at a time, so the forgetful
 are a minority; the next goes back when the last has caught up. And it is done only when all other voters are up and
 remember more of the machine than its copy has, which they keep: what nobody remembers cannot be recognised
-(`node.memory`), and no invariant would hold. The same goes for a power cut of a machine with `appendfsync everysec`.
+(`node.peers.amnesia`), and no invariant would hold. The same goes for a power cut of a machine with `appendfsync everysec`.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from redraft.ids import GroupId
-from redraft.node.memory import Lives
-from redraft.node.standing import Start, has_forgotten
+from redraft.node.peers.amnesia import Lives
+from redraft.node.transport.watermarks import Start, has_forgotten
 from redraft.raft.messages import Position
 from sim.events import SECOND
 from support.memory_log import MemoryStorage

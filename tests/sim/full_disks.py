@@ -1,5 +1,5 @@
 """Disks that something else fills, by turns: nodes refuse writes that need room while most are nearly full, flush at
-once, and keep no log for late followers (`redraft.node.disk_watch`). When there is room again, they refuse nothing.
+once, and keep no log for late followers (`redraft.node.loop.disk_quota`). When there is room again, they refuse nothing.
 
 A disk that takes nothing at all is a fault of `sim.chaos`.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from redraft.node.process_facts import NoProcess
+from redraft.node.base.process_info import NoProcess
 from sim.events import SECOND
 
 if TYPE_CHECKING:

@@ -41,7 +41,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, NO_NODE, GroupId, Index, NodeId, Term
-from redraft.node.memory import Lives
+from redraft.node.peers.amnesia import Lives
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import AnyMessage, AppendReply, ConfState, Entry, Vote, VoteReply
 from redraft.raft.status import Role

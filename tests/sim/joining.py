@@ -1,11 +1,11 @@
-"""A new node asks the cluster to take it in, as `server.joining` does."""
+"""A new node asks the cluster to take it in, as `server.startup.join` does."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from redraft.node.peer_greeting import join_proof
+from redraft.node.transport.handshake import join_proof
 from sim.dials import SECRET, Dial
 from sim.disk import Identity
 
@@ -17,7 +17,7 @@ PASSING = ("CLUSTERDOWN", "founded", "UNKNOWN", "LOADING", "closes", "nobody")
 
 
 class JoinDial(Dial):
-    """A new node asks the cluster to take it in, as `server.joining` does. It has no process yet that could pause."""
+    """A new node asks the cluster to take it in, as `server.startup.join` does. It has no process yet that could pause."""
 
     def __init__(self, machine: Machine, to: int, incarnation: str, done: Callable[[Identity | str], None]) -> None:
         self._incarnation = incarnation

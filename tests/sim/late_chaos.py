@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 READERS = (3, 6)
-"""How many ask at once: the larger number is a crowd (`redraft.node.crowd`)."""
+"""How many ask at once: the larger number is a crowd (`redraft.node.dispatch.read_batcher`)."""
 
 
 class Reader:

@@ -1,4 +1,4 @@
-"""One process's links to all others, dialled again when they break (`server.dialing`), and the snapshots that it sends.
+"""One process's links to all others, dialled again when they break (`server.loop.peer_dialer`), and the snapshots that it sends.
 
 The greeting, the frames and the answers are the node's own, byte for byte.
 """
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from redraft.errors import DamagedDataError
 from redraft.ids import GroupId, NodeId
-from redraft.node.frames import framed
+from redraft.node.transport.framing import framed
 from sim.dials import PeerDial, host_of
 from sim.disk import Image
 from sim.events import MS, SECOND

@@ -1,4 +1,4 @@
-"""Log stores that are damaged while their node runs: it goes on without what cannot be read (`node.log_damage`).
+"""Log stores that are damaged while their node runs: it goes on without what cannot be read (`node.loop.log_repair`).
 
 Somebody reads the damaged entries, or RocksDB meets them and refuses the next write. From then on Raft must do without
 them, wherever it was just then. The log is cut behind them once the image has them, not before, and before the node

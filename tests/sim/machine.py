@@ -1,6 +1,6 @@
 """One machine: a process with the real node in it, and what that needs: ticks, fsyncs, jobs, Raft's clock, links.
 
-It does what `server.reactor`, `server.app` and `server.persistence` do, in the same order; what they leave to the
+It does what `server.loop.reactor`, `server.app` and `server.store.log_writer` do, in the same order; what they leave to the
 operating system is an event here: when a tick comes after what wakes it, when an fsync ends, when a job has run. An
 fsync is awaited inside the tick (`inline`), as on a fast disk, or ticks go on meanwhile. A paused process does nothing;
 what comes for it waits in its sockets.
@@ -22,25 +22,25 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec import structs
 
+from redraft.config.settings import Settings
 from redraft.errors import DamagedDataError, OldCopyError, RedraftError, StorageError
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.levels import NEWEST
-from redraft.node.composition import Stored, add_groups, begin_to_serve, flush_at_stop, new_node
-from redraft.node.jobs import Job
-from redraft.node.links import IncomingLink
+from redraft.node.base.jobs import Job
+from redraft.node.clients.session import Session
+from redraft.node.lifecycle import Stored, add_groups, begin_to_serve, flush_at_stop, new_node
+from redraft.node.loop.raft_timing import raft_config
+from redraft.node.loop.shutdown import ShutdownRequest
 from redraft.node.node import Node
-from redraft.node.pace import raft_config
-from redraft.node.peer_greeting import Cluster as ClusterName
-from redraft.node.peer_greeting import Introduction
-from redraft.node.replica import Persist
-from redraft.node.session import Session
-from redraft.node.side import Side
-from redraft.node.stopping import ShutdownRequest
+from redraft.node.peers.inbound import IncomingLink
+from redraft.node.shards.context import Side
+from redraft.node.shards.ready_loop import Persist
+from redraft.node.transport.handshake import Cluster as ClusterName
+from redraft.node.transport.handshake import Introduction
 from redraft.raft.config import RaftConfig
 from redraft.raft.errors import DivergedError
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import ConfState
-from redraft.settings import Settings
 from redraft.shard.shard import Shard
 from sim.busy_peers import SelectiveResponder
 from sim.clocks import SimClock

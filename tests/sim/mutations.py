@@ -46,7 +46,7 @@ MUTATIONS = (
         ("raft/member.py", "if ready.hard_state is not None and ready.must_sync:", "if ready.hard_state is not None:"),
     )),
     Mutation("founders-do-not-wait", "a founder takes part before all others of its list have let it in", (
-        ("node/founding.py", "return bool(self.awaited)", "return False"),
+        ("node/peers/bootstrap.py", "return bool(self.awaited)", "return False"),
     )),
     Mutation("votes-twice", "a voter grants every candidate of a term its vote", (
         ("raft/member.py",
@@ -72,29 +72,29 @@ MUTATIONS = (
     )),
     Mutation("commit-beyond-the-match", "a heartbeat tells of commits that the follower may not have", (
         ("raft/leader.py", "commit = Index(min(progress.match, self._log.applying))", "commit = self._log.applying"),
-        ("raft/following.py", "log, commit = self._log, message.commit",
+        ("raft/follower.py", "log, commit = self._log, message.commit",
          "log, commit = self._log, min(message.commit, self._log.last_index)"),
-        ("raft/following.py", "not (message.commit_term and log.contradicts(commit, message.commit_term))", "True"),
+        ("raft/follower.py", "not (message.commit_term and log.contradicts(commit, message.commit_term))", "True"),
     )),
     Mutation("forgetful-votes", "a member that knows that it has forgotten something votes by its own log", (
         ("raft/member.py", "if not self._forgetting.may_vote_for(end):", "if False:"),
         ("raft/member.py", "if self.forgetful and not self._forgetting.may_stand:", "if False:"),
     )),
     Mutation("voter-without-witnesses", "one of two voters commits with a third of whom the other has not heard", (
-        ("node/placing.py", "if table.level >= WITNESSES:", "if False:"),
+        ("node/placement/reconciler.py", "if table.level >= WITNESSES:", "if False:"),
     ), only="change_members narrow_change"),
     Mutation("forgetful-is-believed", "nobody looks whether a node comes back with less than it had promised", (
-        ("node/others.py", "if told.forgetful or has_forgotten(standing.starts, group, known):", "if told.forgetful:"),
-        ("node/memory.py", "and has_forgotten(self._lives.starts, told.group, told.of_you):", "and False:"),
+        ("node/peers/peer_watermarks.py", "if told.forgetful or has_forgotten(standing.starts, group, known):", "if told.forgetful:"),
+        ("node/peers/amnesia.py", "and has_forgotten(self._lives.starts, told.group, told.of_you):", "and False:"),
     ), only="betray"),
     Mutation("copies-are-let-in", "a second copy of a directory is let in beside the first", (
-        ("node/door.py", "if self._rival(peer, run_id) is not None or self._elsewhere(peer, run_id):", "if False:"),
+        ("node/peers/fencing.py", "if self._rival(peer, run_id) is not None or self._elsewhere(peer, run_id):", "if False:"),
     ), only="copy"),
     Mutation("overtaken-goes-on", "a process whose place a copy has had goes by what it had heard before", (
-        ("node/memory.py", "and is_overtaken(self._lives.starts, told.of_you):", "and False:"),
+        ("node/peers/amnesia.py", "and is_overtaken(self._lives.starts, told.of_you):", "and False:"),
     ), only="copy"),
     Mutation("everysec-forgets-votes", "with appendfsync everysec a term and a vote are not synced either", (
-        ("node/replica.py", 'appendfsync == "always" or self.ready.changes_vote', 'appendfsync == "always"'),
+        ("node/shards/ready_loop.py", 'appendfsync == "always" or self.ready.changes_vote', 'appendfsync == "always"'),
     )),
     Mutation("lease-too-long", "a lease lasts longer than its followers' promise", (
         ("raft/leader.py", "return max(0, promise_ms - drift_ms)", "return max(0, 2 * (promise_ms - drift_ms))"),
@@ -120,7 +120,7 @@ MUTATIONS = (
          "            urgent, self._messages = self._messages, urgent\n"),
     )),
     Mutation("read-without-quorum", "a node that leads, or believes so, serves reads without a lease", (
-        ("node/leadership.py", "FOREVER_NS if alone else raft.lease_until_ms * 1_000_000", "FOREVER_NS"),
+        ("node/replica/leadership.py", "FOREVER_NS if alone else raft.lease_until_ms * 1_000_000", "FOREVER_NS"),
     )),
     Mutation("lease-of-the-latest-round", "an answer to an old heartbeat renews the lease from the newest one on", (
         ("raft/rounds.py", "_began_ms[number % MOST_ROUNDS] if", "_began_ms[self.newest % MOST_ROUNDS] if"),
@@ -136,15 +136,15 @@ MUTATIONS = (
          "        if prev_index > self.last_index:\n            return None"),
     )),
     Mutation("follower-reads-too-early", "a follower reads before it has applied the read index", (
-        ("node/reads.py", "if each.index is not None and each.index <= applied]", "if each.index is not None]"),
+        ("node/forwarding/read_index.py", "if each.index is not None and each.index <= applied]", "if each.index is not None]"),
     )),
     Mutation("write-sent-twice", "a write whose outcome is not known is sent again", (
-        ("node/forwarding.py",
+        ("node/forwarding/forwarder.py",
          "            elif request.writes or request.token:\n                self._fail(request, UNKNOWN_OUTCOME)",
          "            elif request.writes:\n                self._hold(request)"),
     )),
     Mutation("watch-does-nothing", "EXEC does not look at watched keys", (
-        ("node/exec.py", "spoiled = host.watches.spoiled(session, host.state_ms)", "spoiled = False"),
+        ("node/dispatch/transaction.py", "spoiled = host.watches.spoiled(session, host.state_ms)", "spoiled = False"),
     )),
     Mutation("applied-twice-after-restart", "the image is told to be of an entry earlier", (
         ("shard/shard.py", "point = FlushPoint(self.applied, self.keyspace.meta())",
@@ -166,7 +166,7 @@ MUTATIONS = (
          "        self._time_ms = max("),
     )),
     Mutation("snapshot-without-members", "a snapshot is installed without the members that the group has as of it", (
-        ("raft/following.py", "self._confs.restore(meta.index, meta.conf)", "pass"),
+        ("raft/follower.py", "self._confs.restore(meta.index, meta.conf)", "pass"),
     )),
     Mutation("waiters-by-history", "the order of those who wait for a database depends on who waited there before", (
         ("keyspace/waiters.py",
@@ -180,31 +180,31 @@ MUTATIONS = (
          "        if old is None or not (old.size or old.dirty or old.dirty_strings):\n"),
     ), only="history"),
     Mutation("waits-not-ended", "a new leader does not end the waits that were begun under earlier ones", (
-        ("node/blocking.py", "shard.add_write(None, self._unblock_command, argv, 0)\n", "pass\n"),
+        ("node/replica/blocking.py", "shard.add_write(None, self._unblock_command, argv, 0)\n", "pass\n"),
     )),
     Mutation("log-cut-too-far", "the log is let go beyond the image", (
-        ("node/log_retention.py", "shard_log.shard.flushed - retained",
+        ("node/replica/log_retention.py", "shard_log.shard.flushed - retained",
          "min(shard_log.shard.applied.index, shard_log.shard.flushed + 3)"),
     )),
     Mutation("reads-hide-by-the-clock", "a leader's reads hide what is due by its clock before the log says it", (
-        ("shard/present.py", "        context.clock_ms = max(now_ms, context.now_ms)\n",
+        ("shard/read_clock.py", "        context.clock_ms = max(now_ms, context.now_ms)\n",
          "        context.clock_ms = context.now_ms = max(now_ms, context.now_ms)\n"),
     ), only="expire"),
     Mutation("time-goes-back", "an entry's time may be before that of an earlier one", (
         ("shard/shard.py", "if header.time_ms < time_ms:", "if False:"),
     )),
     Mutation("stamps-its-own-wall-clock", "a leader stamps its own wall clock into entries", (
-        ("node/replica.py", "shard.propose(node.clocks.now_ms(), everything=everything)",
+        ("node/shards/ready_loop.py", "shard.propose(node.clocks.now_ms(), everything=everything)",
          "shard.propose(node.clock.now_ms(), everything=everything)"),
     )),
     Mutation("leads-by-its-own-wall-clock", "a new leader leaps to its own wall clock", (
-        ("node/clocks.py", "        if self.state.is_set:\n            return\n        time_ns = self.now_ns(now_ns)\n",
+        ("node/replica/shard_clock.py", "        if self.state.is_set:\n            return\n        time_ns = self.now_ns(now_ns)\n",
          "        time_ns = max(self.now_ns(now_ns), self._node.clock.now_ms() * MS)\n"),
-        ("node/clocks.py", "agreed=span is not None and span.is_narrow())",
+        ("node/replica/shard_clock.py", "agreed=span is not None and span.is_narrow())",
          "agreed=span is not None and span.is_narrow()) if not self.state.is_set else self.state.set(time_ns, now_ns)"),
     )),
     Mutation("leaps-to-one-clock", "a cluster that was down as a whole leaps to what its first leader's clock says", (
-        ("node/clocks.py", "return self._node.clock.now_ms() * MS if span is None else span.low_ns",
+        ("node/replica/shard_clock.py", "return self._node.clock.now_ms() * MS if span is None else span.low_ns",
          "return self._node.clock.now_ms() * MS"),
     )),
     Mutation("leaps-with-a-majority", "the state's time is not drawn to what a majority's clocks say, but leaps", (
@@ -212,7 +212,7 @@ MUTATIONS = (
          "self._offset_ns += low_ns - time_ns"),
     )),
     Mutation("leads-with-a-wrong-clock", "a node whose wall clock is wrong goes on leading", (
-        ("node/clocks.py", "if walls.is_wrong and node.shard.raft.leader is not None and", "if False and"),
+        ("node/replica/shard_clock.py", "if walls.is_wrong and node.shard.raft.leader is not None and", "if False and"),
     )),
     Mutation("expire-by-local-clock", "keys expire by the clock of whoever applies", (
         ("shard/executor.py", "self.write_context.begin(header.time_ms, header.seed)",
@@ -233,31 +233,31 @@ MUTATIONS = (
          "        member = list(set(self.members))[position]\n"),
     ), by_hash=True),
     Mutation("sessions-at-the-leader", "a transaction's session commands are executed where it is passed on to", (
-        ("node/split.py", "            if not command.needs_leader:", "            if False:"),
+        ("node/dispatch/transaction_plan.py", "            if not command.needs_leader:", "            if False:"),
     )),
     Mutation("reads-by-an-old-look-at-the-lease", "in a long tick the lease is not looked at again", (
-        ("node/leadership.py", "        if now_ns >= self.lease_until_ns:\n            self.follow()\n", ""),
+        ("node/replica/leadership.py", "        if now_ns >= self.lease_until_ns:\n            self.follow()\n", ""),
     ), only="late_read"),
     Mutation("backlog-by-the-index", "what a session sends behind a read that waits for an index is read by it too", (
-        ("node/forwarding.py", "node.router.route(session, commands, None, permission)",
+        ("node/forwarding/forwarder.py", "node.router.route(session, commands, None, permission)",
          "node.router.route(session, commands + later, None, permission)\n        later = []"),
     ), only="late_index"),
     Mutation("bytes-left-lying", "what a follower's client has sent behind a read is not looked at", (
-        ("node/reads.py", "            if waited:  # else", "            if later:  # else"),
-        ("node/desk.py", "if session.backlog or session.unread or session.parser.error is not None:",
+        ("node/forwarding/read_index.py", "            if waited:  # else", "            if later:  # else"),
+        ("node/clients/registry.py", "if session.backlog or session.unread or session.parser.error is not None:",
          "if session.backlog:"),
     )),
     Mutation("bundles-mixed-up", "of a bundle each client is answered what another asked", (
-        ("node/bundles.py", "data = replies[position] if", "data = replies[-1 - position] if"),
+        ("node/forwarding/write_batcher.py", "data = replies[position] if", "data = replies[-1 - position] if"),
     )),
     Mutation("reads-mixed-up", "of reads that are executed together each client is answered what another asked", (
-        ("node/crowd.py", "in zip(sessions, replies, strict=True):", "in zip(sessions, replies[::-1], strict=True):"),
+        ("node/dispatch/read_batcher.py", "in zip(sessions, replies, strict=True):", "in zip(sessions, replies[::-1], strict=True):"),
     )),
     Mutation("pulse-excuses-nobody", "a node that is held up counts as gone", (
-        ("node/liveness.py", "        if held_up or pulse.receiving:\n", "        if False:\n"),
+        ("node/transport/liveness.py", "        if held_up or pulse.receiving:\n", "        if False:\n"),
     ), only="hold_up"),
     Mutation("stopped-by-a-database", "a replica stops when the log names a database that it has not", (
-        ("node/families/connection.py", "context.node.databases()", "context.node.settings.databases"),
+        ("node/commands/connection.py", "context.node.databases()", "context.node.settings.databases"),
         ("shard/executor.py", "return self._refuse(command, argvs)", 'raise StorageError("no such database")'),
     ), only="databases"),
     Mutation("log-words-of-clients", "clients may send the log's own words", (
@@ -269,7 +269,7 @@ MUTATIONS = (
         ("cluster/table.py", "        assert self.level <= self.common_level()\n", ""),
     )),
     Mutation("vote-needed-of-the-gone", "a removed node is struck out before its vote is taken from it", (
-        ("node/placing.py", "if raft.conf.is_voter(leaving):", "if False:"),
+        ("node/placement/reconciler.py", "if raft.conf.is_voter(leaving):", "if False:"),
     )),
     Mutation("scripts-do-not-wait", "a script is tried while writes before it are still under way", (
         ("shard/shard.py", "if batch.tried and (self._in_flight or self.tries_no_more):",
@@ -278,61 +278,61 @@ MUTATIONS = (
         ("shard/shard.py", "FULL_BYTES = 32 * 1024", "FULL_BYTES = 1"),
     )),
     Mutation("trials-leave-traces", "what a script has done to a collection on trial stays at the leader", (
-        ("keyspace/trial.py", "value if noted.maybe_note(value) else value.copy()", "value"),
-        ("keyspace/trial.py", "if value is copy:", "if False:"),
+        ("keyspace/undo_log.py", "value if noted.maybe_note(value) else value.copy()", "value"),
+        ("keyspace/undo_log.py", "if value is copy:", "if False:"),
     )),
     Mutation("scripts-draw-anew", "what a script took by chance on trial is not what it takes in earnest", (
-        ("shard/trial.py", "entry.EntryHeader(time_ms, seed)",
+        ("shard/speculation.py", "entry.EntryHeader(time_ms, seed)",
          "entry.EntryHeader(time_ms, seed + 1)"),
     )),
     Mutation("blind-writes-unseen", "a script does not see what an earlier one of its batch has set", (
-        ("shard/trial.py", "        for effect in self._blind:\n", "        for effect in self._blind[:0]:\n"),
+        ("shard/speculation.py", "        for effect in self._blind:\n", "        for effect in self._blind[:0]:\n"),
     )),
     Mutation("effects-cut-short", "only the first write of a script is logged", (
         ("shard/effects.py", "        for effect in writes:\n", "        for effect in writes[:1]:\n"),
         ("shard/effects.py", "count += len(writes) + 2", "count += 3"),
     )),
     Mutation("killed-after-writing", "SCRIPT KILL ends a script that has written, and what it wrote stays", (
-        ("node/busy.py", "        if self._has_written():\n", "        if False:\n"),
+        ("node/scripts/busy_script.py", "        if self._has_written():\n", "        if False:\n"),
     ), only="long_script"),
     Mutation("done-again", "a write with a name is done again when it is sent again", (
-        ("node/families/once.py", "    if receipt is not None:\n", "    if False:\n"),
+        ("node/commands/once.py", "    if receipt is not None:\n", "    if False:\n"),
     )),
     Mutation("image-without-receipts", "an image, and a snapshot, forgets which writes with names were done", (
         ("keyspace/keyspace.py", "return Flush(parts, writer, ", "return Flush(parts[:-1], writer, "),
     )),
     Mutation("receipts-too-short", "a write with a name is forgotten after a tenth of a second", (
-        ("node/families/once.py", "scripts.settings.once_window * 1000", "100"),
+        ("node/commands/once.py", "scripts.settings.once_window * 1000", "100"),
     )),
     Mutation("damaged-image-stays", "a node that has found its image damaged goes on with it", (
-        ("node/flusher.py", "        self.makes_anew = True\n", ""),
+        ("node/replica/flusher.py", "        self.makes_anew = True\n", ""),
     ), only="damage_image"),
     Mutation("new-image-of-changes", "an image that is made anew has only the keys that have changed of late", (
         ("shard/shard.py", "        self.keyspace.dirty_all()\n", ""),
     ), only="damage_image kill"),
     Mutation("log-cut-before-the-image", "a damaged log is cut behind its gap by a flush that began too early", (
-        ("node/flusher.py", "if self.gap_end <= flushed:", "if True:"),
+        ("node/replica/flusher.py", "if self.gap_end <= flushed:", "if True:"),
     ), only="damage_log"),
     Mutation("gap-stays", "the gap of a damaged log is left to the flushes that come anyway", (
-        ("node/log_damage.py", "side.flusher.cover_gap(starts[group].index)", "pass"),
+        ("node/loop/log_repair.py", "side.flusher.cover_gap(starts[group].index)", "pass"),
     ), only="damage_log stop"),
     Mutation("drops-and-counts", "a node that drops entries of a damaged log does not take itself for forgetful", (
-        ("node/log_damage.py", "        self._node.memory.on_entries_dropped(group, had)\n", ""),
+        ("node/loop/log_repair.py", "        self._node.memory.on_entries_dropped(group, had)\n", ""),
     ), only="lose_entries"),
     Mutation("copy-counts-at-once", "a node acknowledges what only the unfinished copy of its damaged log has", (
         ("node/node.py", "            self.log_repair.hold(persists)\n            return\n", "            pass\n"),
     ), only="damage_log"),
     Mutation("proof-without-secret", "nodes prove who they are without the secret", (
-        ("node/peer_greeting.py", "key = cluster.key(introduced=told is not None)", 'key = b""'),
+        ("node/transport/handshake.py", "key = cluster.key(introduced=told is not None)", 'key = b""'),
     ), only="stranger"),
     Mutation("anybody-joins", "who asks to join need not know the secret", (
-        ("node/peer_greeting.py", "hmac.new(secret, ", 'hmac.new(b"", '),
+        ("node/transport/handshake.py", "hmac.new(secret, ", 'hmac.new(b"", '),
     ), only="stranger"),
     Mutation("messages-overtake", "of what is published in one tick, the last comes first at other nodes", (
-        ("node/incoming.py", "for published in frame.published:", "for published in reversed(frame.published):"),
+        ("node/loop/peer_input.py", "for published in frame.published:", "for published in reversed(frame.published):"),
     )),
     Mutation("messages-twice", "what is published is sent to other nodes twice", (
-        ("node/peers.py", "queue.published.append(published)", "queue.published += [published] * 2"),
+        ("node/transport/outbox.py", "queue.published.append(published)", "queue.published += [published] * 2"),
     )),
 )  # fmt: skip
 

@@ -1,4 +1,4 @@
-"""One machine's pulse to the others: what `server.pulse_process` does, which goes on while the main thread is held up.
+"""One machine's pulse to the others: what `server.sidecars.keepalive_main` does, which goes on while the main thread is held up.
 
 Its dials are made and greeted by the machine, when its main thread runs; what is sent then waits for nothing.
 """
@@ -8,8 +8,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from redraft.ids import NodeId
-from redraft.node.frames import framed
-from redraft.node.pulse import encode_pulse
+from redraft.node.transport.framing import framed
+from redraft.node.transport.keepalive import encode_pulse
 from sim.dials import Dial, PeerDial, host_of
 from sim.events import MS
 

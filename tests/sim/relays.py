@@ -16,7 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from redraft.keyspace.ownership import ALL_SLOTS
-from redraft.node.move_carrier import COPIES
+from redraft.node.migration.task import COPIES
 from redraft.slots import in_ranges
 from sim.asking import Asking
 from sim.clients import NOT_EXECUTED

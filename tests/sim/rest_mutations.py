@@ -1,8 +1,8 @@
 """Seeded bugs of shards that rest.
 
-That none wakes whose node is lost, and whom nobody asks for anything, shows in no history: `tests/node/test_resting.py`
+That none wakes whose node is lost, and whom nobody asks for anything, shows in no history: `tests/node/loop/test_quiescence.py`
 has that. Nor does a node that sleeps and miscounts its ticks, since clients leave none alone for long:
-`tests/node/test_raft_clock.py`."""
+`tests/node/loop/test_ticker.py`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from sim.mutation import Mutation
 
 OF_REST = (
     Mutation("lease-at-rest", "who leads a shard that rests serves by a lease that is over", (
-        ("node/leadership.py", "        if now_ns >= self.lease_until_ns:",
+        ("node/replica/leadership.py", "        if now_ns >= self.lease_until_ns:",
          "        if now_ns >= self.lease_until_ns and not node.rests:  # type: ignore[attr-defined]"),
     ), shards=4, only="rest"),
     Mutation("promise-ends-with-rest", "who wakes has promised its leader nothing", (
@@ -24,11 +24,11 @@ OF_REST = (
         ("raft/member.py", "self.rests = has_all and not", "self.rests = not"),
     ), shards=4, only="break"),
     Mutation("first-rests-for-ever", "a first shard that rests does not wake when its leader is gone", (
-        ("node/resting.py", "if sleeper.rests and _follows(raft, (peer,)):",
+        ("node/loop/quiescence.py", "if sleeper.rests and _follows(raft, (peer,)):",
          "if sleeper.rests and sleeper is not self._node and _follows(raft, (peer,)):"),
     ), only="rest"),
     Mutation("config-rests-for-ever", "a config group that rests does not wake when its leader is gone", (
-        ("node/resting.py", "if sleeper.rests and _follows(raft, (peer,)):",
+        ("node/loop/quiescence.py", "if sleeper.rests and _follows(raft, (peer,)):",
          "if sleeper.rests and sleeper is not self.config and _follows(raft, (peer,)):"),
     )),
 )  # fmt: skip

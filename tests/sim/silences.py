@@ -1,4 +1,4 @@
-"""Times in which no client asks anything: nodes sleep then (`redraft.node.raft_clock`), and what happens to them, their
+"""Times in which no client asks anything: nodes sleep then (`redraft.node.loop.ticker`), and what happens to them, their
 links and their clocks meets them asleep."""
 
 from __future__ import annotations

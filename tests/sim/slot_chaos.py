@@ -7,8 +7,8 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING
 
+from redraft.cluster.descriptions import slots_in_words
 from redraft.cluster.even_slots import plan
-from redraft.cluster.words import slots_in_words
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT
 from redraft.slots import key_slot
 from sim.asking import Asking

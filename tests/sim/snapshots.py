@@ -1,4 +1,4 @@
-"""Snapshots on their way, as in `server.snapshots`, but not made of files: the image's records, in a few pieces."""
+"""Snapshots on their way, as in `server.transfer.snapshots`, but not made of files: the image's records, in a few pieces."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
-from redraft.node.frames import FrameError, framed
-from redraft.node.session import Session
+from redraft.node.clients.session import Session
+from redraft.node.transport.framing import FrameError, framed
 from redraft.resp.reply import OK
 from sim.dials import PeerDial
 from sim.disk import Image
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 ANSWER_NS = 600 * SECOND
 KEEPALIVE_NS = 20 * SECOND
-"""After so long TCP gives up a connection to a machine that is suspended (`server.stream`)."""
+"""After so long TCP gives up a connection to a machine that is suspended (`server.net.stream`)."""
 PIECES = 3
 _LENGTH = struct.Struct("<I")
 
@@ -76,7 +76,7 @@ _decode_image = msgspec.msgpack.Decoder(Image).decode
 
 
 class SnapshotReceiver:
-    """Takes a snapshot that another node sends; implements `node.greeted.Link`."""
+    """Takes a snapshot that another node sends; implements `node.transport.link_state.Link`."""
 
     def __init__(self, machine: Machine, session: Session, peer: NodeId) -> None:
         self.peer = peer

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from redraft.cluster.config_group import decode_proposal
+from redraft.cluster.metadata_group import decode_proposal
 from redraft.errors import CommandError
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, NO_NODE, GroupId, Index
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta

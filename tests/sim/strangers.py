@@ -11,9 +11,9 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from redraft.node.calling import Call, NodeCaller
-from redraft.node.greeted import Hello
-from redraft.node.peer_greeting import NONCE_BYTES, encode_introduction, join_proof, proof
+from redraft.node.peers.dialer import Call, NodeCaller
+from redraft.node.transport.handshake import NONCE_BYTES, encode_introduction, join_proof, proof
+from redraft.node.transport.link_state import Hello
 from sim.dials import SECRET, address_of
 from sim.events import SECOND
 from sim.invariants import require

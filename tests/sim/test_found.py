@@ -9,9 +9,9 @@ from unittest import mock
 import pytest
 
 from redraft.cluster.changes import Announce
-from redraft.cluster.config_group import Proposal
+from redraft.cluster.metadata_group import Proposal
 from redraft.ids import NodeId
-from redraft.node.flusher import Phase
+from redraft.node.replica.flusher import Phase
 from sim.asking import Asking
 from sim.chaos import Chaos
 from sim.clients import Clients

@@ -14,7 +14,7 @@ from random import Random
 import pytest
 
 from redraft.ids import FIRST_SHARD_GROUP
-from redraft.node.families.all import TABLE
+from redraft.node.commands.all import TABLE
 from sim.any_commands import any_command, any_wait
 from sim.cluster import Cluster
 from sim.events import SECOND

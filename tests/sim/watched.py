@@ -10,17 +10,17 @@ from redraft.commands.table import CommandTable
 from redraft.ids import FIRST_SHARD_GROUP, GroupId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import BULKS, MOVES
-from redraft.node.busy import Busy
-from redraft.node.clock_words import ClockWord, ShardWord, StateWord
-from redraft.node.clocks import Clocks
-from redraft.node.forwarded import ForwardedRequest
-from redraft.node.forwarding import Forwarding
-from redraft.node.moving import Moving
-from redraft.node.peers import Peers
-from redraft.node.reads import Reads
-from redraft.node.session import Session
-from redraft.node.side import Side
-from redraft.node.wall_clocks import WallClocks
+from redraft.node.clients.session import Session
+from redraft.node.dispatch.forward_request import ForwardedRequest
+from redraft.node.forwarding.forwarder import Forwarding
+from redraft.node.forwarding.read_index import Reads
+from redraft.node.migration.manager import Moving
+from redraft.node.peers.clock_offsets import WallClocks
+from redraft.node.replica.shard_clock import Clocks
+from redraft.node.scripts.busy_script import Busy
+from redraft.node.shards.context import Side
+from redraft.node.transport.clock_messages import ClockWord, ShardWord, StateWord
+from redraft.node.transport.outbox import Peers
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import AnyMessage, Append
 from redraft.raft.ready import ReadState, Ready

@@ -16,16 +16,16 @@ from typing import Any
 import hiredis
 import pytest
 
+from redraft.config.settings import Settings
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.keyspace.keyspace import Keyspace
-from redraft.node import turns
-from redraft.node.composition import Stored, add_groups, begin_to_serve, new_node
-from redraft.node.families.all import TABLE
-from redraft.node.flusher import Phase
-from redraft.node.replica import Persist
+from redraft.node.clients import scheduler
+from redraft.node.commands.all import TABLE
+from redraft.node.lifecycle import Stored, add_groups, begin_to_serve, new_node
+from redraft.node.replica.flusher import Phase
+from redraft.node.shards.ready_loop import Persist
 from redraft.raft.messages import ConfState
-from redraft.server.shard_storage import DiskShardStorage, new_shard, shard_groups
-from redraft.settings import Settings
+from redraft.server.store.shard_storage import DiskShardStorage, new_shard, shard_groups
 from redraft.storage import image as images
 from redraft.storage import sideloaded, synced
 from redraft.storage.directory import DataDirectory
@@ -315,7 +315,7 @@ def wait_until_quiet(database: Any) -> None:
 @pytest.fixture(autouse=True)
 def _turns_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
     """By `FakeClock` every command would take a client's whole turn."""
-    monkeypatch.setattr(turns, "TURN_NS", 1 << 60)
+    monkeypatch.setattr(scheduler, "TURN_NS", 1 << 60)
 
 
 @pytest.fixture(scope="session", name="wait_until_quiet")

@@ -14,7 +14,7 @@ import pytest
 from storage.test_repair_shards import KEYS, is_at_rest, say, served, tick, until, value, write
 
 from redraft.errors import DamagedDataError
-from redraft.node.flusher import Phase
+from redraft.node.replica.flusher import Phase
 from redraft.slots import key_slot
 from redraft.storage import checkpoint_writer
 from redraft.storage import image as images
@@ -172,7 +172,7 @@ def test_a_split_writes_only_the_keys_that_the_image_of_the_source_lacks(
 def test_a_move_to_a_shard_with_keys_is_flushed_once_when_it_is_over(
     open_node: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("redraft.node.move_parts.PART_KEYS", 1)
+    monkeypatch.setattr("redraft.node.migration.chunks.PART_KEYS", 1)
     node = filled(open_node)
     flusher = split(node)
     until(node, lambda: flusher.flushes)

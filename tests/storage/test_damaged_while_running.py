@@ -12,9 +12,9 @@ import pytest
 
 from redraft.errors import DamagedDataError
 from redraft.ids import FIRST_SHARD_GROUP
-from redraft.node.flusher import Phase
-from redraft.server import shard_storage
-from redraft.server.shard_storage import complete_install
+from redraft.node.replica.flusher import Phase
+from redraft.server.store import shard_storage
+from redraft.server.store.shard_storage import complete_install
 from redraft.storage.directory import write_file
 from redraft.storage.image import Image
 from redraft.storage.log_store import LogStore

@@ -17,10 +17,10 @@ import pytest
 
 from redraft.errors import DAMAGE_ADVICE, DamagedDataError
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
-from redraft.node.composition import flush_at_stop
-from redraft.node.stopping import ShutdownRequest
+from redraft.node.lifecycle import flush_at_stop
+from redraft.node.loop.shutdown import ShutdownRequest
 from redraft.raft.messages import OUTSIDE, Append, ConfState, Entry, EntryKind, Position, SnapshotMeta
-from redraft.server.shard_storage import DiskShardStorage, new_shard, open_shard
+from redraft.server.store.shard_storage import DiskShardStorage, new_shard, open_shard
 from redraft.storage import log_copy, log_store
 from redraft.storage.directory import DataDirectory
 from redraft.storage.log_reader import Hole, LogReader

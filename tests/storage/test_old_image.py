@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from redraft.ids import FIRST_SHARD_GROUP
-from redraft.keyspace import receipts
+from redraft.keyspace import idempotency
 from redraft.keyspace.image_keys import key_of, prefix_of
 from redraft.levels import SLOTS_IN_IMAGES
 from redraft.slots import key_slot
@@ -50,8 +50,8 @@ def node(open_node: Callable[..., Any]) -> Any:
         writer.put(key, record)
     large = {old_key(7, b"zlarge"): codec.encode(LARGE, None)}
     for name, answer in RECEIPTS.items():
-        place = receipts.place(key_slot(KEYS[0]), name)
-        large[old_key(receipts.GENERATION, place)] = codec.encode(receipts.pack(answer, answer), FAR_MS)
+        place = idempotency.place(key_slot(KEYS[0]), name)
+        large[old_key(idempotency.GENERATION, place)] = codec.encode(idempotency.pack(answer, answer), FAR_MS)
     for key, record in sorted(large.items()):
         for _ in writer.put_pieces(key, [record]):
             pass

@@ -10,11 +10,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from redraft.config.settings import Settings
 from redraft.errors import DAMAGE_ADVICE, RedraftError
 from redraft.ids import FIRST_SHARD_GROUP, Index
 from redraft.raft.messages import Entry, EntryKind, HardState, SnapshotMeta
 from redraft.server.app import App
-from redraft.settings import Settings
 from redraft.shard import entry as entries
 from redraft.storage.log_store import GroupUpdate, LogStore
 

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 import trio
 
-from redraft.server import scrubber
-from redraft.server.scrubber import Scrubber
+from redraft.server.store import scrubber
+from redraft.server.store.scrubber import Scrubber
 from redraft.storage import scrub
 from redraft.storage.scrub import Verifier
 

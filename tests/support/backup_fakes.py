@@ -12,17 +12,17 @@ from typing import Any
 
 import msgspec
 
+from redraft.cli.backup.capture import Taker
+from redraft.cli.backup.continuous import Reporter, Upkeep
 from redraft.cli.backup.coverage import Coverage, coverage
 from redraft.cli.backup.objects import MissingError, Objects, StoreError
 from redraft.cli.backup.plan import plan_restore
 from redraft.cli.backup.records import Checkpoint, Position, ShardCopy, time_of
 from redraft.cli.backup.source import CompactedError, NoLeaderError, Source
 from redraft.cli.backup.store import Store, file_key
-from redraft.cli.backup.take import Taker
-from redraft.cli.backup.upkeep import Reporter, Upkeep
 from redraft.errors import RedraftError
 from redraft.raft.messages import Entry
-from redraft.server.snapshot_files import File
+from redraft.server.store.snapshot_files import File
 from redraft.shard.entry import encode, pack
 
 Logs = dict[int, list[Entry]]

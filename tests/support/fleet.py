@@ -12,7 +12,7 @@ from itertools import permutations
 from unittest import mock
 
 from redraft.ids import NodeId
-from redraft.node.peers import decode_frame
+from redraft.node.transport.outbox import decode_frame
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import ConfState, SnapshotMeta
 from support.world import Client, World

@@ -1,14 +1,14 @@
-"""One node greets another, both above their sockets: the words of `node.calling` as a client's of the other."""
+"""One node greets another, both above their sockets: the words of `node.peers.dialer` as a client's of the other."""
 
 from __future__ import annotations
 
 import hiredis
 
 from redraft.ids import NodeId
-from redraft.node.calling import Call, NodeCaller
-from redraft.node.frames import framed
-from redraft.node.peer_greeting import NONCE_BYTES
-from redraft.node.peers import Frame, decode_frame, encode_frame
+from redraft.node.peers.dialer import Call, NodeCaller
+from redraft.node.transport.framing import framed
+from redraft.node.transport.handshake import NONCE_BYTES
+from redraft.node.transport.outbox import Frame, decode_frame, encode_frame
 from support.processes import ReplyError
 from support.world import Client, World
 

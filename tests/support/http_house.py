@@ -9,12 +9,12 @@ from typing import Any, NamedTuple
 
 import trio
 
-from redraft.node.replica import Persist
-from redraft.server.certificates import Certificates
-from redraft.server.http_port import HttpPort
-from redraft.server.listeners import bind_listeners
-from redraft.server.reactor import Reactor
-from redraft.settings import Settings
+from redraft.config.settings import Settings
+from redraft.node.shards.ready_loop import Persist
+from redraft.server.loop.reactor import Reactor
+from redraft.server.net.certificates import Certificates
+from redraft.server.net.listeners import bind_listeners
+from redraft.server.web.listener import HttpPort
 from support.world import World
 
 REPLY_SECONDS = 120
@@ -45,7 +45,7 @@ def fetch(port: int, method: str, path: str, body: bytes | None = None, **header
 
 
 class MemoryDisk:
-    """A `server.persistence.Persistence` without a disk."""
+    """A `server.store.log_writer.Persistence` without a disk."""
 
     threaded = False
 

@@ -6,7 +6,7 @@ from redraft.commands.command import Command, Reply
 from redraft.commands.context import Context
 from redraft.commands.table import CommandTable
 from redraft.levels import NEWEST
-from redraft.node.families.all import TABLE
+from redraft.node.commands.all import TABLE
 from redraft.resp.reply import OK
 
 NEWER = NEWEST + 1

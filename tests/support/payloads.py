@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 
 from hypothesis import strategies as st
 
-from redraft.integers import INT64_MAX, INT64_MIN, parse_int64
+from redraft.common.integers import INT64_MAX, INT64_MIN, parse_int64
 from redraft.rdb import listpack, types, writer
 from redraft.rdb.contents import (
     Content,

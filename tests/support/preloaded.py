@@ -150,10 +150,10 @@ def forked(requests: socket.socket) -> list[str]:
 if __name__ == "__main__":
     from redraft.__main__ import main
     from redraft.cli.main import load
-    from redraft.server import callers
+    from redraft.server.startup import member_probe
 
     load(["server"])
-    callers.LISTEN_SECONDS = 0  # Each cluster that is founded would wait for a second.
+    member_probe.LISTEN_SECONDS = 0  # Each cluster that is founded would wait for a second.
     gc.freeze()  # A collection would have each fork copy the memory that all share.
     sys.argv[1:] = forked(socket.socket(fileno=int(sys.argv[1])))
     trio._core._run._r.seed()  # Which of its tasks trio runs first is drawn in each fork anew.

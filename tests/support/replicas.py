@@ -19,7 +19,7 @@ from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
 from redraft.keyspace.flush import Flush, RecordWriter
 from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
-from redraft.keyspace.uses import Frequency, KeyspaceUses
+from redraft.keyspace.usage import Frequency, KeyspaceUses
 from redraft.keyspace.waiters import Waiter
 from redraft.resp.encoder import encode
 from redraft.shard import entry

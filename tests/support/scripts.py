@@ -12,7 +12,7 @@ from redraft.commands.command import Command, Kind
 from redraft.commands.table import CommandTable
 from redraft.commands.traits import TRIED
 from redraft.errors import CommandError
-from redraft.shard.trial import Trial
+from redraft.shard.speculation import Trial
 
 
 @cache

@@ -11,9 +11,9 @@ from redraft.cluster.placement import first_members
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import NEWEST
-from redraft.node.composition import Stored
-from redraft.node.move_pace import MovePace
-from redraft.node.replica import Persist
+from redraft.node.lifecycle import Stored
+from redraft.node.migration.throttle import MovePace
+from redraft.node.shards.ready_loop import Persist
 from redraft.raft.messages import ConfState, SnapshotMeta
 from redraft.slots import key_slot
 from support.fleet import RAFT_TICK_MS, Fleet

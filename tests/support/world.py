@@ -1,6 +1,6 @@
 """A node without sockets, disk or wall clock: a test sends bytes, moves time, holds back the disk, and reads replies.
 
-`World.tick` does what `server.reactor` does at a wake-up, in the same order. What the reactor leaves to the machine is
+`World.tick` does what `server.loop.reactor` does at a wake-up, in the same order. What the reactor leaves to the machine is
 the test's here: when time passes (`advance`), when an fsync ends (`hold`, `release`) and when a job runs (`run_jobs`).
 """
 
@@ -14,17 +14,17 @@ from typing import Any
 
 import hiredis
 
+from redraft.config.settings import Settings
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, Index, NodeId
 from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import NEWEST
-from redraft.node.composition import Stored, add_groups, begin_to_serve, new_node
-from redraft.node.flusher import ImageDigest
-from redraft.node.jobs import Job
-from redraft.node.replica import Persist
-from redraft.node.session import Session
+from redraft.node.base.jobs import Job
+from redraft.node.clients.session import Session
+from redraft.node.lifecycle import Stored, add_groups, begin_to_serve, new_node
+from redraft.node.replica.flusher import ImageDigest
+from redraft.node.shards.ready_loop import Persist
 from redraft.raft.messages import OUTSIDE, ConfState, SnapshotMeta
-from redraft.settings import Settings
 from redraft.shard.shard import AppliedPoint, FlushPoint
 from support.memory_log import MemoryStorage
 from support.newer import commands_of
@@ -58,7 +58,7 @@ class FakeClock:
 
 
 class DictStorage:
-    """An image in a dict; implements `node.flusher.ShardStorage`."""
+    """An image in a dict; implements `node.replica.flusher.ShardStorage`."""
 
     def __init__(self, log: MemoryStorage) -> None:
         self.records: dict[bytes, bytes] = {}
@@ -120,7 +120,7 @@ class DictStorage:
 
 
 class DictWriter(RecordWriter):
-    """A flush in the making; implements `node.flusher.ImageWriter`."""
+    """A flush in the making; implements `node.replica.flusher.ImageWriter`."""
 
     def __init__(self, storage: DictStorage, *, is_new: bool = False) -> None:
         self._storage = storage

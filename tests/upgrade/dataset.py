@@ -7,7 +7,7 @@ from contextlib import suppress
 from itertools import count
 from typing import Any
 
-from redraft.cli.client import NodeClient
+from redraft.cli.common.client import NodeClient
 from redraft.errors import UserError
 from upgrade.releases import Node
 

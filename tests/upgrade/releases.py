@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from redraft.cli.client import NodeClient, pairs
+from redraft.cli.common.client import NodeClient, pairs
 from redraft.errors import UserError
 from support.processes import START_SECONDS, free_port
 

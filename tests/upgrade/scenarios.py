@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from redraft import __version__
-from redraft.cli.client import pairs
+from redraft.cli.common.client import pairs
 from redraft.levels import NEWEST
 from upgrade.dataset import Writer, assert_contents, populate, read_all
 from upgrade.releases import CURRENT, Build, Node, Release, wait_for

@@ -16,11 +16,11 @@ from dataclasses import dataclass, field, replace
 from functools import cache, partial
 
 from redraft.cli.backup import legacy, segments
-from redraft.cli.backup.ends import SEAL, Step, steps_in, unsafe_deletes
 from redraft.cli.backup.records import Backup, Head, Position, ShardCopy, time_of
+from redraft.cli.backup.restore_point import SEAL, Step, steps_in, unsafe_deletes
 from redraft.cli.backup.store import CHAINS, FILES, Store, config_key, file_key, head_key
 from redraft.raft.messages import Entry
-from redraft.server.snapshot_files import File
+from redraft.server.store.snapshot_files import File
 
 PARALLEL_SHARDS = 8
 

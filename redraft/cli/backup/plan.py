@@ -7,11 +7,11 @@ from itertools import islice
 from typing import NamedTuple
 
 from redraft.cli.backup.coverage import Coverage, coverage, log_after
-from redraft.cli.backup.ends import unsafe_deletes
 from redraft.cli.backup.records import Backup, ShardCopy
+from redraft.cli.backup.restore_point import unsafe_deletes
 from redraft.cli.backup.segments import BrokenLogError
 from redraft.cli.backup.store import Store
-from redraft.cli.offline import moment
+from redraft.cli.common.offline import moment
 from redraft.errors import UserError
 from redraft.raft.messages import Entry
 

@@ -12,10 +12,10 @@ from typing import Any
 import msgspec
 
 from redraft.cli.backup.records import Checkpoint, ConfigLog, Position, ShardCopy
-from redraft.cli.client import NO_ANSWER, NodeClient, Reacher, RefusedError, maps, pairs
+from redraft.cli.common.client import NO_ANSWER, NodeClient, Reacher, RefusedError, maps, pairs
 from redraft.errors import UserError
 from redraft.raft.messages import ConfState, Entry
-from redraft.server.snapshot_files import File
+from redraft.server.store.snapshot_files import File
 
 PIECE_BYTES = 1 << 20
 COPY_SECONDS = 600.0

@@ -24,14 +24,14 @@ from typing import NamedTuple
 import msgspec
 from msgspec import structs
 
-from redraft.archive_location import parse_location
-from redraft.cli.backup.bucket import Bucket
 from redraft.cli.backup.objects import UNFINISHED, Directory, MissingError, Objects
 from redraft.cli.backup.records import FORMAT, Backup, Head, frame, frames
-from redraft.cli.scratch import scratch
+from redraft.cli.backup.s3 import Bucket
+from redraft.cli.common.temp_dir import scratch
+from redraft.config.archive_location import parse_location
+from redraft.config.scalar_types import OptionError
 from redraft.errors import DamagedDataError, UserError
-from redraft.option_kinds import OptionError
-from redraft.server.snapshot_files import File, crc_of
+from redraft.server.store.snapshot_files import File, crc_of
 
 FILES, LOG, CHAINS = "files/", "log/", "chains/"
 _NAME = "%Y%m%dT%H%M%SZ"

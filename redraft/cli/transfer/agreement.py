@@ -13,11 +13,11 @@ from hashlib import sha256
 from pathlib import Path
 
 from redraft.cli.transfer.command_keys import DatabaseKey, named_keys
+from redraft.cli.transfer.file_source import Saved
+from redraft.cli.transfer.key_writer import appending, members
 from redraft.cli.transfer.local_data import LocalData
-from redraft.cli.transfer.saved import Saved
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.translation import translate_change
-from redraft.cli.transfer.writing import appending, members
 from redraft.errors import CommandError, UserError
 from redraft.rdb import newer
 from redraft.rdb.contents import Content, HashContent, SetContent, SortedSetContent, StreamContent, StringContent

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from redraft.cli.client import Reacher
+from redraft.cli.common.client import Reacher
 from redraft.cli.transfer.command_keys import Command, DatabaseKey, named_keys
 from redraft.cli.transfer.deadlines import TargetDatabase
 from redraft.cli.transfer.early_expiry import MISSING, ExpiryWatch

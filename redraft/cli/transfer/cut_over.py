@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from threading import Event, Thread
 
-from redraft.cli.client import RefusedError
+from redraft.cli.common.client import RefusedError
 from redraft.cli.transfer.source import Source
 from redraft.errors import UserError
 

@@ -18,11 +18,11 @@ from dataclasses import replace
 from typing import Any
 from zlib import crc32
 
-from redraft.cli.client import NodeClient, Reacher, RefusedError
-from redraft.cli.transfer.lane import is_passing
+from redraft.cli.common.client import NodeClient, Reacher, RefusedError
+from redraft.cli.transfer.pipeline import is_passing
 from redraft.cli.transfer.target import PATIENCE_SECONDS, PAUSE_SECONDS
+from redraft.common.integers import parse_int64
 from redraft.errors import UserError
-from redraft.integers import parse_int64
 from redraft.rdb.file import Key, LargeKey, Library
 from redraft.resp.client import ErrorReply
 from redraft.shard.entry import pack

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from redraft.cli.client import Reacher
-from redraft.cli.progress import ProgressLine, bar
+from redraft.cli.common.client import Reacher
+from redraft.cli.common.progress import ProgressLine, bar
 from redraft.cli.transfer import report
-from redraft.cli.transfer.changing import Changing
+from redraft.cli.transfer.change_applier import Changing
 from redraft.cli.transfer.command_keys import written_keys
 from redraft.cli.transfer.command_stream import Change
 from redraft.cli.transfer.deadlines import Deadlines
-from redraft.cli.transfer.loading import KEEP, Loading, see_that_it_fits
-from redraft.cli.transfer.saved import Saved
+from redraft.cli.transfer.file_source import Saved
+from redraft.cli.transfer.loader import KEEP, Loading, see_that_it_fits
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards
 from redraft.cli.transfer.target_checks import EvictionWatch, occupied_databases

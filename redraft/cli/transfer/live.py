@@ -11,22 +11,22 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from redraft.cli.client import NodeClient, Reacher
-from redraft.cli.progress import ProgressLine, bar
-from redraft.cli.slot_moves import size
-from redraft.cli.transfer import bookmark, report
-from redraft.cli.transfer.bookmark import Place
-from redraft.cli.transfer.changing import FIELD_TTLS, Changing
-from redraft.cli.transfer.copy_end import CopyEnd
+from redraft.cli.commands.slots import size
+from redraft.cli.common.client import NodeClient, Reacher
+from redraft.cli.common.progress import ProgressLine, bar
+from redraft.cli.transfer import report, resume_offset
+from redraft.cli.transfer.change_applier import FIELD_TTLS, Changing
 from redraft.cli.transfer.cut_over import CutOverError, WritePause
 from redraft.cli.transfer.deadlines import Deadlines, TargetDatabase
 from redraft.cli.transfer.early_expiry import SUSPECT, ExpiryWatch, may_have_passed
-from redraft.cli.transfer.loading import KEEP, REFUSE, REPLACE, Loading, keys_in, see_that_it_fits
+from redraft.cli.transfer.eof_marker import CopyEnd
+from redraft.cli.transfer.file_source import Saved
+from redraft.cli.transfer.loader import KEEP, REFUSE, REPLACE, Loading, keys_in, see_that_it_fits
 from redraft.cli.transfer.rdb_source import Found
 from redraft.cli.transfer.replay import Replay
 from redraft.cli.transfer.replica_link import MissedError, ReplicaLink
-from redraft.cli.transfer.saved import Saved
-from redraft.cli.transfer.scanned import Scanned
+from redraft.cli.transfer.resume_offset import Place
+from redraft.cli.transfer.scan_source import Scanned
 from redraft.cli.transfer.selection import Selection
 from redraft.cli.transfer.shards import Shards
 from redraft.cli.transfer.source import Source
@@ -90,7 +90,7 @@ class LiveImport:
             pause.check()
         shards = Shards(self._reach)
         evictions = EvictionWatch(shards)
-        done = bookmark.find(shards, name)
+        done = resume_offset.find(shards, name)
 
         def track(database: int, restored: dict[bytes, int]) -> None:
             changing.track_deadlines(database, restored)
@@ -113,7 +113,7 @@ class LiveImport:
         self._link.start()
         try:
             if done:
-                bookmark.see_that_it_has_ended(shards, name)
+                resume_offset.see_that_it_has_ended(shards, name)
                 self._say("resuming the earlier import; to start over, empty the target first")
             with deadlines.warning_if_broken_off():
                 if done:

@@ -5,13 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from redraft.cli.progress import ProgressLine
-from redraft.cli.slot_moves import size
-from redraft.cli.transfer import bookmark
-from redraft.cli.transfer.bookmark import Place
-from redraft.cli.transfer.changing import Changing
+from redraft.cli.commands.slots import size
+from redraft.cli.common.progress import ProgressLine
+from redraft.cli.transfer import resume_offset
+from redraft.cli.transfer.change_applier import Changing
 from redraft.cli.transfer.command_stream import Changes, CommandStream
 from redraft.cli.transfer.replica_link import ReplicaLink
+from redraft.cli.transfer.resume_offset import Place
 from redraft.cli.transfer.shards import Shards
 
 POLL_SECONDS = 0.5
@@ -67,7 +67,7 @@ class Replay:
             lag = size(self._link.offset - self._stream.offset)
             failed = f", {self.failures:,} failed" if self.failures else ""
             self._line.show(f"following: {self._changing.commands:,} commands executed{failed}, {lag} behind")
-        if now - self._saved_at > bookmark.NOTE_SECONDS and not self._changes.is_inside:
+        if now - self._saved_at > resume_offset.NOTE_SECONDS and not self._changes.is_inside:
             self.save_position()
 
     def save_position(self) -> None:

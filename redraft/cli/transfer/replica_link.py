@@ -24,12 +24,12 @@ from pathlib import Path
 from socket import socket
 from threading import Event, Thread
 
-from redraft.cli.client import NO_ANSWER, NodeClient, RefusedError
-from redraft.cli.transfer.bookmark import Place
-from redraft.cli.transfer.copy_end import CopyEnd
+from redraft.cli.common.client import NO_ANSWER, NodeClient, RefusedError
+from redraft.cli.transfer.eof_marker import CopyEnd
+from redraft.cli.transfer.resume_offset import Place
 from redraft.cli.transfer.spool import Spool
 from redraft.errors import UserError
-from redraft.node.families.copies import NO_REPLICAS
+from redraft.node.commands.sync import NO_REPLICAS
 from redraft.shard.entry import pack
 
 READ_BYTES = 1 << 18

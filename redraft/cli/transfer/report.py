@@ -6,12 +6,12 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from redraft.cli.slot_moves import size
-from redraft.cli.transfer.changing import NAMED, Changing
+from redraft.cli.commands.slots import size
+from redraft.cli.transfer.change_applier import NAMED, Changing
 from redraft.cli.transfer.early_expiry import SUSPECT, ExpiryWatch
-from redraft.cli.transfer.loading import Loading
+from redraft.cli.transfer.file_source import Saved
+from redraft.cli.transfer.loader import Loading
 from redraft.cli.transfer.rdb_source import Found
-from redraft.cli.transfer.saved import Saved
 from redraft.cli.transfer.target_checks import EVICTED
 from redraft.resp.quoting import quoted
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from collections.abc import Callable, Sequence
 
-from redraft import glob
+from redraft.common import glob
 from redraft.errors import UserError
 
 

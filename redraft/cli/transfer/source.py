@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from redraft.addresses import REDACTED
-from redraft.cli.client import NodeClient, RefusedError, Tls
+from redraft.cli.common.client import NodeClient, RefusedError, Tls
+from redraft.common.addresses import REDACTED
 from redraft.errors import UserError
 
 

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from functools import partial
 from socket import socket
 
-from redraft.cli.client import NO_ANSWER
-from redraft.cli.transfer.lane import BrokenLaneError, Lane, Listener
+from redraft.cli.common.client import NO_ANSWER
+from redraft.cli.transfer.pipeline import BrokenLaneError, Lane, Listener
 from redraft.cli.transfer.shards import Shards
 from redraft.errors import UserError
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from redraft.cli.client import Reacher, RefusedError
-from redraft.cli.transfer.lane import is_passing
+from redraft.cli.common.client import Reacher, RefusedError
+from redraft.cli.transfer.pipeline import is_passing
 from redraft.cli.transfer.shards import Shards
 from redraft.cli.transfer.source import read_info
 from redraft.errors import UserError

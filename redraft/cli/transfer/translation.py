@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 
 from redraft.cli.transfer.command_stream import Change
-from redraft.cli.transfer.writing import restore_payload
+from redraft.cli.transfer.key_writer import restore_payload
 from redraft.rdb import newer, payload
 from redraft.rdb.errors import PayloadError
 from redraft.rdb.skipping import without_key_metadata

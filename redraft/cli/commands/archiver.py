@@ -1,0 +1,109 @@
+"""The process that a server with the option archive-log runs beside itself (`server/sidecars/archiver.py`). It does what `redraft
+backup --follow` does, reads its orders from standard input, and reports to the server on standard output.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import threading
+import time
+from ssl import SSLContext
+from typing import NamedTuple
+
+from redraft.cli.backup.capture import Taker
+from redraft.cli.backup.continuous import ROUND_SECONDS, Reporter, Upkeep
+from redraft.cli.backup.objects import InUseError
+from redraft.cli.backup.records import Backup
+from redraft.cli.backup.source import Source
+from redraft.cli.backup.store import Store, opened
+from redraft.cli.common.client import Reacher
+from redraft.errors import RedraftError
+from redraft.server.net.certificates import peer_context_of
+from redraft.server.sidecars.archiver_ipc import LENGTH, Orders, Told, decode_orders, encode_told
+
+DAY_SECONDS = 24 * 3600
+PATIENCE_SECONDS = 10.0
+"""How long the previous leader may take to end its archiving process."""
+END_SECONDS = 2.0
+"""How long this process may take to end cleanly, before it exits by force."""
+
+
+class _ServerTls(NamedTuple):
+    """TLS as the server's options say."""
+
+    orders: Orders
+
+    def context(self) -> SSLContext:
+        """Raises UserError."""
+        return peer_context_of(self.orders.tls)
+
+
+class _Reporter(Reporter):
+    """Reports the archive's progress to the server."""
+
+    def on_copying(self, shard: int, done: int, total: int) -> None:
+        _tell(Told())
+
+    def on_taken(self, backup: Backup, copied: int, seconds: float) -> None:
+        _tell(Told(backup=backup.name))
+
+    def on_followed(self, until_ms: int, count: int, trouble: str) -> None:
+        _tell(Told(until_ms=until_ms, trouble=trouble))
+
+    def on_gap(self, message: str) -> None:
+        _tell(Told(gap=message, trouble=message))
+
+    def on_waiting(self, message: str) -> None:
+        _tell(Told(trouble=message))
+
+
+def main() -> int:
+    """Archive as the server orders, until the server closes standard input; return the exit status."""
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell may have had the server ignore it
+    source = sys.stdin.buffer
+    (size,) = LENGTH.unpack(source.read(LENGTH.size))
+    orders = decode_orders(source.read(size))
+    threading.Thread(target=_end_with_server, daemon=True).start()
+    status = 0
+    try:
+        with opened(orders.place, create=True) as store:
+            _archive(store, orders)
+    except RedraftError as error:
+        _tell(Told(trouble=str(error)))
+        status = 1
+    except (KeyboardInterrupt, BrokenPipeError):
+        pass  # the server has no more use for it
+    return status
+
+
+def _archive(store: Store, orders: Orders) -> None:
+    """Raises UserError."""
+    password, tls = orders.password.decode(errors="surrogateescape"), _ServerTls(orders) if orders.tls else None
+    reach = Reacher(orders.address, password, tls)
+    upkeep = Upkeep(store, Source(reach), Taker(Source(reach), store), _Reporter(), keep=orders.keep)
+    began = time.monotonic()
+    while True:
+        try:
+            upkeep.follow(DAY_SECONDS)
+        except InUseError as error:
+            _tell(Told(trouble=str(error) if time.monotonic() - began > PATIENCE_SECONDS else ""))
+            time.sleep(ROUND_SECONDS)
+
+
+def _tell(told: Told) -> None:
+    os.write(sys.stdout.fileno(), encode_told(told) + b"\n")  # one write, because two threads report
+
+
+def _end_with_server() -> None:
+    """Wait until the server closes standard input, then end this process: cleanly, or by force if that takes long.
+    Force does no harm, since a file or a record counts only once it is whole."""
+    os.read(sys.stdin.fileno(), 1)
+    os.kill(os.getpid(), signal.SIGINT)
+    time.sleep(END_SECONDS)
+    os._exit(1)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

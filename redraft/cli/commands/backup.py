@@ -1,0 +1,212 @@
+"""`redraft backup --to DIR`, `redraft backup list DIR`, `redraft backup verify DIR`.
+
+Exit status: 0 it is done; 1 it failed, or a backup is damaged; 2 the command line is wrong; 3 no node answers; 4 a node
+has refused.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from contextlib import suppress
+from typing import Any
+
+from redraft.cli.backup import legacy
+from redraft.cli.backup.capture import Taker
+from redraft.cli.backup.continuous import Reporter, Upkeep
+from redraft.cli.backup.coverage import Coverage, coverage
+from redraft.cli.backup.records import Backup
+from redraft.cli.backup.source import Source
+from redraft.cli.backup.store import opened
+from redraft.cli.commands.slots import size
+from redraft.cli.common.client import Reacher, add_node_options, tls_of
+from redraft.cli.common.offline import moment
+from redraft.cli.common.parser import Parser
+from redraft.cli.common.progress import ProgressLine, bar
+from redraft.errors import UserError
+
+DEFAULT_HOURS = 24
+
+
+def run(words: list[str]) -> int:
+    """Run `redraft backup`; the exit status. Raises UserError, StorageError."""
+    if words[:1] == ["list"]:
+        return _list(words[1:])
+    if words[:1] == ["verify"]:
+        return _verify(words[1:])
+    parser = Parser(
+        prog="redraft backup",
+        description="Copy a running cluster to a directory; only what is not there yet is copied. `redraft backup list"
+        " DIR` shows what is there, `redraft backup verify DIR` reads it, `redraft restore` makes a cluster of it.",
+        examples=(
+            "redraft backup --to backups -a localhost:7001",
+            "redraft backup --to s3://bucket/redraft --follow --keep 7",
+        ),
+    )
+    parser.add_argument(
+        "--to", required=True, metavar="DIR",
+        help="the directory, which is made if it is not there; or s3://BUCKET[/PREFIX]",
+    )  # fmt: skip
+    parser.add_argument("--keep", type=_count, default=0, metavar="N", help="remove all but the last N backups")
+    parser.add_argument(
+        "--limit", type=_amount, default=0, metavar="MB", help="copy no more than so many megabytes a second"
+    )
+    parser.add_argument(
+        "--follow", action="store_true",
+        help="go on copying what is written, so that any second can be restored, until Ctrl-C",
+    )  # fmt: skip
+    parser.add_argument(
+        "--every", type=_amount, metavar="HOURS",
+        help="with --follow: take another backup when the last one is this old; 24 by default",
+    )  # fmt: skip
+    add_node_options(parser)
+    parser.add_argument("--json", action="store_true", help="what was done as JSON, an object a line")
+    options = parser.parse_args(words)
+    if options.every is not None and not options.follow:
+        parser.error("--every needs --follow")
+    reach = Reacher(options.node_address, options.password, tls_of(parser, options))
+    with opened(options.to, create=True) as store:
+        taker, reporter = Taker(Source(reach), store, options.limit * 1e6), _Reporter(as_json=options.json)
+        upkeep = Upkeep(store, Source(reach), taker, reporter, keep=options.keep)
+        try:
+            if options.follow:
+                upkeep.follow((DEFAULT_HOURS if options.every is None else options.every) * 3600)
+            else:
+                upkeep.take()
+        except BrokenPipeError:
+            raise UserError("redraft: stopped, because standard output was closed") from None
+        finally:
+            reporter.line.clear()
+    return 0
+
+
+class _Reporter(Reporter):
+    """Reports a backup's progress as text, or as JSON with `as_json`."""
+
+    def __init__(self, *, as_json: bool) -> None:
+        self._as_json = as_json
+        self._last_trouble = ""
+        self.line = ProgressLine(tells_when_piped=True)
+
+    def on_copying(self, shard: int, done: int, total: int) -> None:
+        percent = 100 * done // max(1, total)
+        self.line.show(f"shard {shard} {bar(percent)} {percent} %, {size(done)} of {size(total)}")
+
+    def on_taken(self, backup: Backup, copied: int, seconds: float) -> None:
+        self.line.clear()
+        if self._as_json:
+            print(json.dumps({**_told(backup), "copied": copied, "seconds": round(seconds, 1)}), flush=True)
+        else:
+            text = f"backup {backup.name}: {size(backup.size())}, {size(copied)} of it new, in {seconds:.1f} s"
+            print(text, flush=True)
+
+    def on_followed(self, until_ms: int, count: int, trouble: str) -> None:
+        self.on_waiting(trouble)
+        if until_ms:
+            self.line.show(f"copied until {moment(until_ms)}, {count} new entries")
+
+    def on_gap(self, message: str) -> None:
+        self.on_waiting(message)
+
+    def on_waiting(self, message: str) -> None:
+        if message and message != self._last_trouble:
+            self.line.say(message)
+        self._last_trouble = message
+
+
+def _count(word: str) -> int:
+    if not word.isdecimal() or not int(word):
+        raise argparse.ArgumentTypeError(f"expected a whole number of at least 1, not {word!r}")
+    return int(word)
+
+
+def _amount(word: str) -> float:
+    with suppress(ValueError):
+        if float(word) >= 0:
+            return float(word)
+    raise argparse.ArgumentTypeError(f"expected a number that is not negative, not {word!r}")
+
+
+def _told(backup: Backup) -> dict[str, Any]:
+    return {
+        "backup": backup.name,
+        "until": moment(backup.time_ms()),
+        "shards": len(backup.shards),
+        "bytes": backup.size(),
+        "cluster": backup.cluster,
+    }
+
+
+def _parser(verb: str, text: str) -> argparse.ArgumentParser:
+    parser = Parser(prog=f"redraft backup {verb}", description=text, examples=(f"redraft backup {verb} backups",))
+    parser.add_argument("dir", help="the directory of the backups, or s3://BUCKET[/PREFIX]")
+    parser.add_argument("--json", action="store_true", help="an object a line")
+    return parser
+
+
+def _inspect(location: str, *, checksums: bool) -> tuple[list[Coverage], list[str]]:
+    """The coverage of all backups, oldest first, and the corrupt manifests. Raises UserError."""
+    line, found = ProgressLine(), list[Coverage]()
+    with opened(location) as store:
+        backups, corrupt = store.catalog()
+        for covered in coverage(store, backups, checksums=checksums):
+            found.insert(0, covered)
+            line.show(f"checked {len(found)} of {len(backups)} backups")
+    line.clear()
+    for key in corrupt:
+        print(f"redraft: the manifest {key} is damaged", file=sys.stderr)
+    return found, corrupt
+
+
+def _fields(covered: Coverage) -> dict[str, Any]:
+    return {
+        "restorable-from": moment(covered.from_ms) if covered.includes(covered.from_ms) else None,
+        "restorable-until": None if covered.damaged_files else moment(covered.until_ms),
+        "problems": covered.problems,
+    }
+
+
+def _range(covered: Coverage) -> str:
+    if covered.damaged_files:
+        return "not restorable"
+    if not covered.includes(covered.from_ms):
+        return f"no single moment, but all writes until {moment(covered.until_ms)}"
+    start = f"from {moment(covered.from_ms)} " if covered.from_ms else ""
+    return f"{start}any moment until {moment(covered.until_ms)}"
+
+
+def _list(words: list[str]) -> int:
+    options = _parser("list", "List the backups and the times that each can restore.").parse_args(words)
+    found, _ = _inspect(options.dir, checksums=False)
+    for covered in found:
+        backup, count = covered.backup, len(covered.copies)
+        if options.json:
+            print(json.dumps({**_told(backup), "shards": count, **_fields(covered)}))
+            continue
+        print(f"{backup.name}  {size(backup.size()):>9}  {count} shard{'s' * (count > 1)}  {_range(covered)}")
+        for problem in covered.problems:
+            print(f"redraft: backup {backup.name} is damaged: {problem}", file=sys.stderr)
+    if not found:
+        print(f"redraft: there is no backup in {options.dir}", file=sys.stderr)
+    return 0
+
+
+def _verify(words: list[str]) -> int:
+    options = _parser("verify", "Check every file and log entry that the backups need.").parse_args(words)
+    found, corrupt = _inspect(options.dir, checksums=True)
+    if not found:
+        raise UserError(f"redraft: there is no backup in {options.dir}")
+    for covered in found:
+        name = covered.backup.name
+        if options.json:
+            print(json.dumps({"backup": name, "damaged": covered.damaged_files, **_fields(covered)}))
+        elif covered.problems:
+            print(f"{name}  damaged: {'; '.join(covered.problems)} ({_range(covered)})")
+        else:
+            print(f"{name}  whole")
+        if not covered.backup.chain:
+            print(f"redraft: backup {name} was {legacy.CAVEAT}", file=sys.stderr)
+    if any(covered.damaged_files for covered in found):
+        print("redraft: delete the damaged files: the next backup copies them again", file=sys.stderr)
+    return int(bool(corrupt) or any(covered.problems for covered in found))

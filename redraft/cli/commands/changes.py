@@ -1,0 +1,140 @@
+"""`redraft changes SHARD`: the committed writes of a shard, in the order of its log.
+
+A consumer that keeps the index of the last entry that it has dealt with, and goes on with `--from` the next one, gets
+each change exactly once, unless the nodes lose some (by a power cut without `appendfsync always`, or since their disks
+are put back to older copies): then others come in their places. So when this command follows the log, it checks on each
+new connection that the last change it printed is still there.
+
+Exit status: as that of `redraft status`; 1 if the nodes have lost a change that was printed; 4 if the log does not have
+the entries that are asked for, or the node cannot confirm that its log is up to date.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from typing import Any
+
+from redraft.cli.common.argument_types import non_negative
+from redraft.cli.common.client import (
+    NO_ANSWER,
+    NodeClient,
+    Reacher,
+    RefusedError,
+    add_node_options,
+    maps,
+    pairs,
+    tls_of,
+)
+from redraft.cli.common.offline import json_bytes, moment, print_json, words
+from redraft.cli.common.parser import Parser
+from redraft.cli.common.read_barrier import catch_up, shard_status
+from redraft.errors import UserError
+
+BLOCK_MS = 5000
+AGAIN_SECONDS = 0.5
+"""Between two attempts to reach a node."""
+
+
+def run(arguments: list[str]) -> int:
+    """Run `redraft changes`; the exit status. Raises UserError."""
+    parser = Parser(
+        prog="redraft changes",
+        description="The committed writes of a shard, in order.",
+        examples=("redraft changes 1 --follow", "redraft changes 1 --from 501 --json"),
+    )
+    parser.add_argument("shard", type=int, nargs="?", default=1, help="its number; 1 by default")
+    parser.add_argument(
+        "--from", dest="first", type=non_negative, default=0, metavar="INDEX", help="go on with this entry"
+    )
+    parser.add_argument("--follow", "-f", action="store_true", help="go on with what comes, until Ctrl-C")
+    add_node_options(parser)
+    parser.add_argument("--json", action="store_true", help="one JSON object a line")
+    options = parser.parse_args(arguments)
+    reach = Reacher(options.node_address, options.password, tls_of(parser, options))
+    with _reach_replica(reach, options.shard) as first_node:
+        first = _start(reach, first_node, options.shard, options.first, follow=options.follow)
+    node: NodeClient | None = None
+    last: list[Any] | None = None
+    is_there, has_caught_up = True, False
+    block = ["BLOCK", str(BLOCK_MS)] if options.follow else []
+    while True:
+        try:
+            if node is None:
+                node, is_there = _reach_replica(reach, options.shard), last is None
+            if last is not None and not is_there:
+                is_there = _has(node, options.shard, last)
+                continue
+            found = node("REDRAFT", "CHANGES", str(options.shard), "FROM", first, *block)
+        except UserError as error:
+            if error.exit_code != NO_ANSWER or not options.follow:
+                raise
+            node = None
+            time.sleep(AGAIN_SECONDS)
+            continue
+        for change in found:
+            _show(*change, as_json=options.json)
+            first, last = str(change[0] + 1), change
+        sys.stdout.flush()
+        if not found and not options.follow:
+            if has_caught_up:
+                return 0
+            catch_up(reach, node, options.shard)
+            has_caught_up = True
+
+
+def _reach_replica(reach: Reacher, shard: int) -> NodeClient:
+    """Connect to a node that holds the shard, preferring the one that was named. Raises UserError."""
+    node = reach()
+    if shard_status(node, shard)["applied-index"] is not None:
+        return node
+    with node:
+        table = pairs(node("REDRAFT", "TABLE"))
+    replicas = [replica for row in maps(table["shards"]) if row["id"] == shard for replica in row["replicas"]]
+    return reach(",".join(row["address"] for row in maps(table["nodes"]) if row["id"] in replicas))
+
+
+def _start(reach: Reacher, node: NodeClient, shard: int, first: int, *, follow: bool) -> str:
+    """The first FROM argument; `first` is 0 if none was given. Raises UserError if it is beyond the log."""
+    if not first:
+        return str(_end(node, shard)) if follow else "-"
+    if first > _end(node, shard):
+        catch_up(reach, node, shard)
+        if first > (end := _end(node, shard)):
+            raise UserError(
+                f"redraft: --from {first} is beyond the log of shard {shard}, which ends at entry {end - 1}; the index"
+                " may be from another shard or from before a restore",
+                exit_code=4,
+            )
+    return str(first)
+
+
+def _has(node: NodeClient, shard: int, last: list[Any]) -> bool:
+    """Whether a node has the last change that was printed, or has truncated its log beyond it; False if the node's log
+    has not reached it yet. Raises UserError where there is another one in its place."""
+    try:
+        found = node("REDRAFT", "CHANGES", str(shard), "FROM", str(last[0]), "COUNT", "1", "BLOCK", str(BLOCK_MS))
+    except RefusedError as error:
+        if "GONE" in str(error):
+            return True
+        raise
+    if found and found[0] != last:
+        raise UserError(
+            f"redraft: the nodes have lost entry {last[0]}, which was told, and have gone on without it: begin with a"
+            " copy (redraft backup, redraft export)"
+        )
+    return bool(found)
+
+
+def _end(node: NodeClient, shard: int) -> int:
+    """The index that the next entry of a shard will have."""
+    return int(shard_status(node, shard)["commit-index"]) + 1
+
+
+def _show(index: int, time_ms: int, commands: list[list[Any]], *, as_json: bool) -> None:
+    if as_json:
+        told = [{"database": number, "argv": [json_bytes(word) for word in argv]} for number, *argv in commands]
+        print_json(index=index, time_ms=time_ms, commands=told)
+        return
+    for number, *argv in commands:
+        print(f"{index}  {moment(time_ms)}  [{number}] {words(argv)}")

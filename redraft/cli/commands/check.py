@@ -1,0 +1,99 @@
+"""`redraft check perf`: measure how fast a running cluster takes writes from this machine, and judge the result.
+
+Several clients write small values for some seconds, each with one write under way at a time. The keys have random
+names, and are deleted afterwards. Exit status: 0 all is well; 1 something is slow, or was refused; 2 the command line
+is wrong; 3 no node answers; 4 the node has refused.
+"""
+
+from __future__ import annotations
+
+import selectors
+import statistics
+import time
+import uuid
+
+from redraft.cli.common.argument_types import duration
+from redraft.cli.common.client import NO_ANSWER, TIMEOUT_SECONDS, Reacher, add_node_options, tls_of
+from redraft.cli.common.parser import Parser
+from redraft.errors import UserError
+from redraft.resp.client import ErrorReply
+from redraft.shard.entry import pack
+
+VALUE_BYTES = 100
+SLOW_MS = 100.0
+"""A write that takes longer than this is one that people notice."""
+SLOW_FSYNC_MS = 10.0
+
+
+def run(words: list[str]) -> int:
+    """Run `redraft check`; the exit status. Raises UserError."""
+    parser = Parser(
+        prog="redraft check",
+        description="What a running cluster can do here.",
+        examples=("redraft check perf -a localhost:7001",),
+    )
+    parser.add_argument("what", choices=["perf"], metavar="perf", help="writes a second, and how long they take")
+    parser.add_argument("--clients", type=int, default=50, help="(default %(default)s)")
+    parser.add_argument("--seconds", type=duration, default=5.0, help="(default %(default)s)")
+    add_node_options(parser)
+    options = parser.parse_args(words)
+    if options.clients < 1:
+        parser.error("--clients must be at least 1")
+    reach = Reacher(options.node_address, options.password, tls_of(parser, options))
+    one = _writes(reach, 1, min(1.0, options.seconds / 3))
+    many = _writes(reach, options.clients, options.seconds)
+    alone_ms, p50_ms = statistics.median(one), statistics.median(many)
+    seconds = max(options.seconds, sum(many) / options.clients / 1000)  # The last writes end after the deadline.
+    p99_ms = sorted(many)[len(many) * 99 // 100]
+    print(f"one client:  a write takes {alone_ms:.1f} ms")
+    print(
+        f"{options.clients} clients: {len(many) / seconds:,.0f} writes a second, {p50_ms:.1f} ms at the median,"
+        f" {p99_ms:.1f} ms for the slowest in a hundred, {max(many):.0f} ms at most"
+    )
+    wrong = []
+    if alone_ms > SLOW_FSYNC_MS:
+        wrong.append(f"the disks take long to write for good, or the nodes are far from each other: {alone_ms:.1f} ms")
+    if p99_ms > SLOW_MS:
+        wrong.append(f"one write in a hundred takes over {SLOW_MS:.0f} ms: is the machine busy with something else?")
+    for sentence in wrong:
+        print(f"slow: {sentence}")
+    if not wrong:
+        print("well")
+    return 1 if wrong else 0
+
+
+def _writes(reach: Reacher, clients: int, seconds: float) -> list[float]:
+    """How long each write took, in ms. Raises UserError."""
+    name, took = uuid.uuid4().hex, list[float]()
+    nodes = [reach() for _ in range(clients)]
+    keys = [f"redraft:check:{name}:{number}" for number in range(clients)]
+    commands = [pack((b"SET", key.encode(), b"x" * VALUE_BYTES, b"EX", b"60")) for key in keys]
+    try:
+        with selectors.DefaultSelector() as selector:
+            said = [0.0] * clients
+            for number, node in enumerate(nodes):
+                selector.register(node.detach(), selectors.EVENT_READ, number)
+                said[number] = time.monotonic()
+                node.send(commands[number])
+            end, under_way = time.monotonic() + seconds, clients
+            while under_way:
+                if not (ready := selector.select(TIMEOUT_SECONDS)):
+                    raise UserError(f"redraft: no write was answered for {TIMEOUT_SECONDS:.0f} s", exit_code=NO_ANSWER)
+                for key, _ in ready:
+                    number = key.data
+                    reply = nodes[number].read()
+                    if isinstance(reply, ErrorReply):
+                        raise UserError(f"redraft: a write was refused: {reply}")
+                    now = time.monotonic()
+                    took.append((now - said[number]) * 1000)
+                    if now < end:
+                        said[number] = now
+                        nodes[number].send(commands[number])
+                    else:
+                        under_way -= 1
+        for node, name in zip(nodes, keys, strict=True):
+            node("DEL", name)
+    finally:
+        for node in nodes:
+            node.close()
+    return took

@@ -1,0 +1,83 @@
+"""Validation of a server's configuration that binds no port and writes no file."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+
+from redraft.cli.commands.local import check_whose
+from redraft.cli.commands.processes import check as check_processes
+from redraft.commands.table import CommandTable
+from redraft.config.settings import Settings
+from redraft.errors import UserError
+from redraft.node.commands.all import TABLE
+from redraft.server.net.certificates import Certificates
+from redraft.server.startup.identity import check_may_bootstrap, founder, members_to_found
+from redraft.storage.directory import read_identity
+
+
+def validate(settings: Settings) -> None:
+    """The checks that precede every start. Raises UserError, StorageError."""
+    members_to_found(settings)
+    if settings.rename_command:
+        CommandTable(TABLE).rename(settings.rename_command)
+    if settings.processes == 1:
+        check_whose(Path(settings.dir))
+    else:
+        check_processes(settings)
+
+
+def report(settings: Settings) -> None:
+    """`--check-config`: print warnings and the verdict. Raises UserError or StorageError if a start would fail."""
+    validate(settings)
+    Certificates(settings)
+    _check_ports(settings)
+    if os.path.lexists(settings.dir) and not os.path.isdir(settings.dir):
+        raise UserError(f"redraft: dir {settings.dir} is not a directory")
+    if os.path.isdir(settings.logfile):
+        raise UserError(f"redraft: logfile {settings.logfile} is a directory")
+    # The service may run as another user, so missing permissions do not make the configuration invalid.
+    unwritable = list(_unwritable(settings))
+    if not unwritable:
+        _check_first_start(settings)
+    for name, reason in settings.ignored():
+        print(f"{name} has no effect: {reason}")
+    for warning in settings.durability_warnings():
+        print(f"warning: {warning}")
+    if unwritable:
+        print(f"the configuration is valid, but the current user cannot write to {', '.join(unwritable)}")
+    else:
+        print("a node can start with this configuration")
+
+
+def _check_ports(settings: Settings) -> None:
+    extra = settings.processes if settings.processes > 1 else 0
+    ranges = (
+        ("port", settings.port, 1 + extra),
+        ("tls-port", settings.tls_port, 1 + extra),
+        ("http-port", settings.http_port, extra or 1),
+    )
+    owners: dict[int, str] = {}
+    for name, first, count in ranges:
+        for port in range(first, first + count) if first > 0 else ():
+            if owners.setdefault(port, name) != name:
+                raise UserError(f"redraft: {owners[port]} and {name} both need port {port}", exit_code=2)
+
+
+def _check_first_start(settings: Settings) -> None:
+    path = Path(settings.dir)
+    if any(read_identity(each) for each in ([path] if settings.processes == 1 else path.glob("p[0-9]*"))):
+        return
+    if members := members_to_found(settings):
+        if settings.node_id or settings.announce_address:  # Otherwise it depends on the address that gets bound.
+            founder(settings, members, settings.announce_address)
+    elif not (settings.join or settings.await_cluster):
+        check_may_bootstrap(settings)
+
+
+def _unwritable(settings: Settings) -> Iterator[str]:
+    for name, value in (("dir", settings.dir), ("logfile", settings.logfile), ("unixsocket", settings.unixsocket)):
+        path = Path(value).absolute()
+        if value and not os.access(next(filter(os.path.exists, (path, *path.parents))), os.W_OK):
+            yield f"{name} {value}"

@@ -1,0 +1,372 @@
+"""`redraft health`, `status`, `members`, `shards`, `table`, `diff`, `promote`, `remove`, `replace`, `leave`,
+`transfer-leader`, `balance-leaders`, `replicas`, `move`, `split`, `merge`, `moves`, `cancel`, `rebalance`: looking at a
+cluster and changing it.
+
+Exit status: 0 it is done; 2 the command line is wrong; 3 no node answers; 4 the cluster refused, and says why; 5 it was
+asked for, and whether it was done is not known. That of `health` tells how the cluster is: 0 well; 1 degraded: it
+serves, and something is wrong; 2 nobody leads, or no node answers.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from collections.abc import Callable
+from functools import partial
+from socket import gethostname
+from typing import Any
+
+from redraft.cli.commands.leaders import balance_leaders, transfer_leader
+from redraft.cli.commands.replicas import differences, in_words, promote, rebalance_replicas, replicas, take_out
+from redraft.cli.commands.slots import (
+    MEASURES,
+    all_done,
+    cancel,
+    cancel_in_words,
+    ended_in_words,
+    for_people,
+    move,
+    moves,
+    rebalance_slots,
+    split,
+    step_in_words,
+    wait,
+)
+from redraft.cli.common.client import (
+    LOOK_SECONDS,
+    NO_ANSWER,
+    AnyNode,
+    NodeClient,
+    Reacher,
+    RefusedError,
+    Tls,
+    add_node_options,
+    hide_unresolved,
+    pairs,
+    reach,
+    tls_of,
+)
+from redraft.cli.common.health_check import NO_LEADER, NO_MAJORITY, STATUSES, Survey, members, survey, survey_here
+from redraft.cli.common.parser import Parser
+from redraft.cli.common.tables import lines_of
+from redraft.cli.common.versions import (
+    is_unsupported,
+    read_shards,
+    read_table,
+    require_sharding,
+    upgrade_needed,
+    warn_of_eviction,
+)
+from redraft.errors import UserError
+
+SHOWN_OF_ASKED = (
+    "cluster-id", "node-id", "leader-id", "term", "commit-index", "applied-index", "last-index", "feature-level",
+)  # fmt: skip
+"""The fields of the node that was asked which `status` prints above the table of all nodes."""
+
+COMMANDS = {
+    "health": "in a line, and by the exit status, whether a cluster is well (0), degraded (1) or without a leader (2)",
+    "members": "the nodes of a cluster: where they are, what they lack",
+    "status": "who leads, and how far each node is: its term and indexes, what it lacks, a snapshot on its way to it",
+    "shards": "the shards of a cluster: their slots, who leads each, and how far the node is that is asked",
+    "promote": "make a learner a voter",
+    "remove": "take a node out of the cluster, whether it runs or not",
+    "leave": "take the node that is asked out of the cluster",
+    "replace": "have a node that has joined take the place of another, in one change",
+    "table": "the config table as a node has it: nodes and shards",
+    "diff": "what has changed from one version of the config table to another",
+    "replicas": "have a shard held by some nodes, and by no others",
+    "move": "have slots belong to a shard, wherever they are now, while clients go on using them",
+    "split": "give slots of a shard to others, which are made for that, while clients go on using them",
+    "merge": "have all slots of a shard belong to another, while clients go on using them",
+    "moves": "the moves of slots that are under way, and the last ones that are over",
+    "cancel": "end moves of slots without moving anything, unless they are all but done",
+    "rebalance": "have all nodes hold as many replicas, and all shards have as many keys; what is moved is told first",
+    "balance-leaders": "have each shard led by the node that should lead it, at once",
+    "transfer-leader": "hand leadership over to a node",
+}
+EXAMPLES = {
+    "health": "health -a db1:6379,db2:6379",
+    "status": "status --json",
+    "table": "table 12",
+    "diff": "diff 12 15",
+    "promote": "promote 4",
+    "remove": "remove 3 -a db1:6379",
+    "leave": "leave -a db3:6379",
+    "replace": "replace 3 4",
+    "replicas": "replicas 2 1 3 4",
+    "move": "move 0-4095 2",
+    "split": "split 1 --into 4",
+    "merge": "merge 1 2",
+    "cancel": "cancel 7 8",
+    "rebalance": "rebalance --dry-run",
+    "transfer-leader": "transfer-leader 2",
+}
+"""Examples for the sub-commands whose name alone would not be a useful one."""
+
+
+def run(name: str, words: list[str]) -> int:
+    """Run one of the commands; the exit status. Raises UserError."""
+    parser = Parser(
+        prog=f"redraft {name}", description=COMMANDS[name], examples=(f"redraft {EXAMPLES.get(name, name)}",)
+    )
+    if name == "health":
+        parser.add_argument("--here", action="store_true", help="only the node that is asked, whatever the others do")
+    elif name in ("promote", "remove", "transfer-leader"):
+        parser.add_argument("node", type=int, help="the node's id")
+    elif name == "leave":
+        parser.add_argument(
+            "--if-scaled-down", metavar="STATEFULSET",
+            help="in a pod of Kubernetes that stops: only if it goes for good, since this shall have fewer pods",
+        )  # fmt: skip
+    elif name == "replace":
+        parser.add_argument("old", type=int, help="the id of the node that leaves")
+        parser.add_argument("new", type=int, help="the id of the one that takes its place")
+    elif name == "diff":
+        parser.add_argument("old", type=int, help="the earlier version")
+        parser.add_argument("new", type=int, help="the later one")
+    elif name == "replicas":
+        parser.add_argument("shard", type=int, help="the shard's id")
+        parser.add_argument("nodes", type=int, nargs="+", metavar="node", help="the ids of its nodes")
+    elif name == "move":
+        parser.add_argument("slots", help="as in 0-4095 or 7,9-11")
+        parser.add_argument("shard", type=int, help="the id of the shard that shall have them")
+        parser.add_argument("--no-wait", action="store_true", help="only ask for it; see redraft moves")
+    elif name == "split":
+        parser.add_argument("shard", type=int, help="the shard's id")
+        how = parser.add_mutually_exclusive_group()
+        how.add_argument("--into", type=int, metavar="PARTS", help="(default 2)")
+        how.add_argument("--at", type=int, metavar="SLOT", help="have the slots from this one on belong to another")
+        parser.add_argument("--again", action="store_true", help="also if its last split was just like this one")
+    elif name == "merge":
+        parser.add_argument("shard", type=int, help="the id of the shard that stays")
+        parser.add_argument("other", type=int, help="the id of the one that gives it all its slots")
+    elif name == "cancel":
+        parser.add_argument("moves", type=int, nargs="*", metavar="move", help="their ids, as redraft moves tells them")
+        parser.add_argument("--all", action="store_true", help="all moves that are under way or wait for their turn")
+    elif name == "rebalance":
+        parser.add_argument("--dry-run", action="store_true", help="only tell what would be moved")
+        parser.add_argument("--only", choices=("replicas", "slots"), help="leave the other as it is")
+        parser.add_argument(
+            "--by", choices=MEASURES,
+            help="what all shards shall have as much of (default: keys, or slots where there are few keys)",
+        )  # fmt: skip
+    elif name == "table":
+        parser.add_argument("version", type=int, nargs="?", help="not the newest, but this one")
+    add_node_options(parser)
+    parser.add_argument("--json", action="store_true", help="the answer as JSON")
+    options = parser.parse_args(words)
+    _check_options(parser, name, options)
+    tls = tls_of(parser, options)
+    if name == "health":
+        return _health(options, tls)
+    if name == "leave" and options.if_scaled_down:
+        from redraft.cli.common import kubernetes  # loading it takes as long as all else
+
+        if not kubernetes.is_for_good(kubernetes.ask(options.if_scaled_down), gethostname()):
+            print(json.dumps({"removed": None}) if options.json else f"{gethostname()} stays in the cluster")
+            return 0
+    again = Reacher(options.node_address, options.password, tls)
+    try:
+        if name in ("leave", "remove", "replace"):
+            with again() as node:
+                answer = _take_out(name, node, again, options)
+        elif name in ("members", "status", "shards", "table", "diff"):
+            with again() as node:
+                answer = _look(name, node, options, tls)
+        else:
+            with AnyNode(again) as cluster:
+                if name in ("move", "split", "merge", "rebalance"):
+                    warn_of_eviction(cluster)
+                answer = _change(name, cluster, again, options)
+    except RefusedError as error:
+        if is_unsupported(error):
+            with again() as node:
+                raise upgrade_needed(node, str(error)) from error
+        raise _explained(error) from error
+    if options.json:
+        print(json.dumps(answer))
+    elif name in ("members", "shards"):
+        _print_table(answer)
+    elif name == "moves" and not answer:
+        print("no slots have moved")
+    elif name == "moves" or (name == "move" and options.no_wait and answer):
+        _print_table(for_people(answer, with_bars=sys.stdout.isatty()))
+    elif name == "diff":
+        print("\n".join(answer) or "nothing has changed")
+    elif name in ("move", "split", "merge"):
+        print("\n".join(map(ended_in_words, answer)) or f"shard {options.shard} {_already(name, options)}")
+    elif name == "cancel":
+        print("\n".join(map(cancel_in_words, answer)) or "no slots are on their way")
+    elif name == "rebalance":
+        if options.dry_run:
+            for line in (*map(in_words, answer.get("replicas", [])), *map(step_in_words, answer.get("slots", []))):
+                print(line)
+        parts = ", ".join(f"{len(found)} of {kind}" for kind, found in answer.items())
+        print(f"{'to be made' if options.dry_run else 'made'}: moves {parts}")
+    elif name == "status":
+        _print_status(answer)
+    elif name == "table":
+        print(f"version {answer['version']}, feature level {answer['level']}")
+        _print_table(answer["nodes"])
+        for shard in answer["shards"]:
+            nodes = " ".join(map(str, shard["replicas"]))
+            leaving = "".join(f", and still on {node}" for node in shard["leaving"])
+            print(f"shard {shard['id']}: slots {' '.join(shard['slots'])} on nodes {nodes}{leaving}")
+    else:
+        for key, value in answer.items():
+            print(f"{key}: {value}")
+    return 0
+
+
+def _check_options(parser: Parser, name: str, options: argparse.Namespace) -> None:
+    """Reject arguments that are ambiguous or would be ignored."""
+    if name == "cancel" and options.all == bool(options.moves):
+        parser.error("name the moves, or say --all")
+    if name == "leave" and "," in options.node_address:
+        parser.error("leave removes the node that answers, so it takes one address; or use redraft remove ID")
+    if name == "leave" and options.if_scaled_down == "":
+        parser.error("--if-scaled-down needs the name of a StatefulSet")
+    if name == "rebalance" and options.only == "replicas" and options.by:
+        parser.error("--by applies to slots, which --only replicas excludes")
+
+
+def _already(name: str, options: argparse.Namespace) -> str:
+    """Why a move, a split or a merge had nothing to do."""
+    if name != "split":
+        return "has these slots already"
+    if options.at is not None:
+        return "is divided there already"
+    return "is divided so already; to divide it once more, say --again"
+
+
+def _look(name: str, node: NodeClient, options: argparse.Namespace, tls: Tls | None) -> Any:
+    """Run a sub-command that shows what one node knows."""
+    if name == "members":
+        found, is_leaders = members(node, _asking(node, tls))
+        if not is_leaders:
+            print("redraft: nobody leads; this is what the node that was asked knows", file=sys.stderr)
+        return found
+    if name == "status":
+        seen = _survey(node, tls)
+        here = {key: seen.here[key] for key in SHOWN_OF_ASKED}
+        forgotten = seen.here.get("forgotten", "")
+        here |= {key: seen.here.get(key, 0) for key in ("moves", "last-move-pause-us")}
+        return here | {"forgotten": forgotten, "nodes": seen.nodes, "health": seen.state, "wrong": seen.wrong}
+    if name == "shards":
+        require_sharding(node, name)
+        return read_shards(node)
+    if name == "table":
+        return read_table(node, options.version)
+    return list(differences(read_table(node, options.old), read_table(node, options.new)))
+
+
+def _change(name: str, node: AnyNode, again: Reacher, options: argparse.Namespace) -> Any:
+    """Run a sub-command that concerns the whole cluster, so that any node may be asked."""
+    if name not in ("promote", "transfer-leader"):
+        require_sharding(node, name)
+    if name == "replicas":
+        return replicas(node, options.shard, options.nodes)
+    if name == "move":
+        return move(node, options.slots, options.shard, waits=not options.no_wait)
+    if name == "split":
+        parts = 2 if options.into is None else options.into  # argparse would let its own default pass beside --at
+        how = ("INTO", str(parts)) if options.at is None else ("AT", str(options.at))
+        return split(node, options.shard, *how, *(["AGAIN"] if options.again else []))
+    if name == "merge":
+        return all_done(wait(node, node("REDRAFT", "MERGE", str(options.shard), str(options.other))))
+    if name == "moves":
+        return moves(node)
+    if name == "cancel":
+        return cancel(node, None if options.all else options.moves)
+    if name == "rebalance":
+        answer = {}
+        if options.only != "slots":
+            answer["replicas"] = rebalance_replicas(node, partial(AnyNode, again), dry_run=options.dry_run)
+        if options.only != "replicas":
+            answer["slots"] = rebalance_slots(node, options.by or "keys", again, dry_run=options.dry_run)
+        return answer
+    if name == "balance-leaders":
+        balance_leaders(node)
+        return {"balanced": "leaders"}
+    if name == "transfer-leader":
+        transfer_leader(node, options.node)
+        return {"leader-id": options.node}
+    return promote(node, options.node)
+
+
+def _take_out(name: str, node: NodeClient, again: Reacher, options: argparse.Namespace) -> Any:
+    if name == "leave":
+        number = pairs(node("REDRAFT", "STATUS"))["node-id"]
+        take_out(node, again, number, "LEAVE")
+    elif name == "remove":
+        number = options.node
+        take_out(node, again, number, "REMOVE", str(number))
+    else:
+        number = options.old
+        take_out(node, again, number, "REPLACE", str(number), str(options.new), successor=options.new)
+    return {"removed": number}
+
+
+def _survey(node: NodeClient, tls: Tls | None) -> Survey:
+    return survey(node, _asking(node, tls))
+
+
+def _asking(node: NodeClient, tls: Tls | None) -> Callable[[str], NodeClient]:
+    """How the other nodes are reached: as this one was."""
+    return lambda address: NodeClient(address, node.password, tls, LOOK_SECONDS)
+
+
+def _health(options: argparse.Namespace, tls: Tls | None) -> int:
+    """Say in a line how the cluster is; the exit status says it too."""
+    try:
+        with hide_unresolved():
+            node = reach(options.node_address, options.password, tls)
+        with node:
+            seen = survey_here(node) if options.here else _survey(node, tls)
+        nodes, state, wrong, line = seen.nodes, seen.state, seen.wrong, seen.in_a_line()
+        warnings = seen.warnings
+    except UserError as error:
+        if error.exit_code != NO_ANSWER:
+            raise
+        nodes, state, wrong = [], NO_LEADER, str(error).replace("redraft: ", "").splitlines()
+        line, warnings = f"{state}: {'; '.join(wrong)}", ()
+    if options.json:
+        leader = next((row["id"] for row in nodes if row["role"] == "leader"), None)
+        answer = len([row for row in nodes if row["answers"]])
+        report = {"health": state, "leader-id": leader, "nodes": len(nodes), "answer": answer, "wrong": wrong}
+        print(json.dumps({**report, "warnings": warnings}))
+    else:
+        print(line)
+    return STATUSES[state]
+
+
+def _explained(error: RefusedError) -> UserError:
+    """A refusal, with what there is to do about it."""
+    text = str(error)
+    if "UNKNOWN" in text:
+        return UserError(text, exit_code=5)
+    if "CLUSTERDOWN" in text and "recover" not in text:
+        text += "\nredraft status tells which nodes are missing; if most are gone for good, see redraft recover"
+    return UserError(text, error.exit_code)
+
+
+def _print_status(answer: dict[str, Any]) -> None:
+    print(", ".join(f"{key} {answer[key]}" for key in SHOWN_OF_ASKED))
+    if answer["forgotten"]:
+        print(f"forgotten: {answer['forgotten']}")
+    if answer["moves"] or answer["last-move-pause-us"]:
+        pause = f"{answer['last-move-pause-us'] / 1000:.1f} ms"
+        print(f"moves of slots: {answer['moves']} under way; in the last one commands waited {pause}")
+    _print_table(answer["nodes"])
+    print(answer["health"] + (":" if answer["wrong"] else ""))
+    for sentence in answer["wrong"]:
+        print(f"  {sentence}")
+    if any(NO_MAJORITY in sentence for sentence in answer["wrong"]):
+        print("if a majority is gone for good, redraft recover has one node go on alone: the one with most of the log")
+
+
+def _print_table(rows: list[dict[str, Any]]) -> None:
+    for line in lines_of(rows):
+        print(line)

@@ -1,0 +1,155 @@
+"""`redraft cluster create`: nodes that wait (`redraft server --await-cluster`) found a cluster together.
+
+If it was interrupted, or its outcome is unknown, run it again with the same arguments: nodes that already belong to
+that cluster say so.
+"""
+
+from __future__ import annotations
+
+import json
+import socket
+import sys
+import time
+
+from redraft.cli.common.client import (
+    LOOK_SECONDS,
+    NO_ANSWER,
+    MismatchError,
+    NodeAddresses,
+    NodeClient,
+    RefusedError,
+    Tls,
+    add_access_options,
+    maps,
+    reach,
+    tls_of,
+)
+from redraft.cli.common.parser import Parser
+from redraft.cli.common.progress import ProgressLine
+from redraft.cluster.invitation import MOST_REPLICAS, SHARED_PORT
+from redraft.common.addresses import is_loopback, split_address
+from redraft.errors import UserError
+from redraft.ids import MOST_SHARDS
+
+DEFAULT_REPLICAS = 3
+FOUNDING_SECONDS = 60.0
+STARTING_SECONDS = 30.0
+"""How long a node may take to listen: a script starts the nodes in one line, and founds the cluster in the next.
+Six nodes that start at once on two busy cores have taken more than ten seconds."""
+
+
+def run(words: list[str]) -> int:
+    """Run it; the exit status. Raises UserError."""
+    parser = Parser(
+        prog="redraft cluster",
+        description=__doc__.splitlines()[0] if __doc__ else None,
+        examples=("redraft cluster create db1:6379 db2:6379 db3:6379",),
+    )
+    parser.add_argument("what", choices=["create"])
+    parser.add_argument(
+        "addresses", nargs="+", action=NodeAddresses, metavar="HOST:PORT", help="the nodes, as they reach each other"
+    )
+    parser.add_argument("--shards", type=int, default=1, help="how many parts the data have (default: 1)")
+    parser.add_argument(
+        "--replicas", type=int, help=f"replicas per shard, if there are several (default: {DEFAULT_REPLICAS})"
+    )
+    add_access_options(parser)
+    parser.add_argument("--json", action="store_true", help="the answer as JSON")
+    options = parser.parse_args(words)
+    replicas = DEFAULT_REPLICAS if options.replicas is None else options.replicas
+    if not 1 <= options.shards <= MOST_SHARDS or not 1 <= replicas <= MOST_REPLICAS:
+        parser.error(f"a cluster has 1 to {MOST_SHARDS} shards, each on 1 to {MOST_REPLICAS} nodes")
+    addresses = options.addresses.split(",")
+    _check(parser, addresses)
+    if options.replicas and options.shards == 1 and replicas < len(addresses):
+        parser.error(f"--replicas {replicas} needs --shards 2 or more: a single shard is on every node")
+    if options.replicas and replicas > len(addresses):
+        print(
+            f"redraft: warning: shards have {len(addresses)} of {replicas} replicas until nodes join", file=sys.stderr
+        )
+    create(addresses, options.shards, replicas, options.password, tls_of(parser, options))
+    if options.json:
+        placed = len(addresses) if options.shards == 1 else min(replicas, len(addresses))
+        print(json.dumps({"nodes": addresses, "shards": options.shards, "replicas": placed}))
+    else:
+        parts = "one shard" if options.shards == 1 else f"{options.shards} shards"
+        print(f"a cluster of {len(addresses)} nodes and {parts}; try: redraft shards -a {addresses[0]}")
+    return 0
+
+
+def _check(parser: Parser, addresses: list[str]) -> None:
+    """End with the usage where the nodes could not found a cluster by these addresses: they would wait for ever."""
+    hosts = [split_address(address)[0] for address in addresses]
+    here = [address for address, host in zip(addresses, hosts, strict=True) if is_loopback(host)]
+    if here and len(here) < len(addresses):
+        parser.error(f"each machine takes {here[0]} for itself: name the node as the others reach it")
+    places: set[object] = set()
+    for address, host in zip(addresses, hosts, strict=True):
+        try:
+            known = socket.getaddrinfo(host, split_address(address)[1], type=socket.SOCK_STREAM)
+        except (OSError, UnicodeError):
+            continue  # the attempt to connect reports it
+        found = {place for *_, place in known}
+        if found & places:
+            parser.error("a node is named twice")
+        places |= found
+
+
+def create(addresses: list[str], shards: int, replicas: int, password: str, tls: Tls | None) -> None:
+    """Have nodes found a cluster, and wait until each shard is led. Raises UserError."""
+    members = ",".join(f"{number}={address}" for number, address in enumerate(addresses, 1))
+    nodes: list[NodeClient] = []
+    try:
+        for address in addresses:  # all nodes must answer before the first is told to found the cluster
+            nodes.append(_wait_for_node(address, password, tls))
+            password = password or nodes[-1].password
+            _refuse_shared_port(nodes[-1], address)
+        for number, (node, address) in enumerate(zip(nodes, addresses, strict=True), 1):
+            try:
+                node("REDRAFT", "FOUND", str(number), members, str(shards), str(replicas))
+            except RefusedError as error:
+                raise UserError(f"{error} ({address})", exit_code=4) from error
+    finally:
+        for node in nodes:
+            node.close()
+    _wait_for_leaders(addresses[0], password, tls)
+
+
+def _refuse_shared_port(node: NodeClient, address: str) -> None:
+    """Raise UserError if several processes share the address. FOUND without arguments changes nothing."""
+    try:
+        node("REDRAFT", "FOUND")
+    except RefusedError as error:
+        if SHARED_PORT in str(error).split():
+            raise UserError(f"{error} ({address})", exit_code=4) from error
+
+
+def _wait_for_node(address: str, password: str, tls: Tls | None) -> NodeClient:
+    deadline = time.monotonic() + STARTING_SECONDS
+    line = ProgressLine()
+    while True:
+        try:
+            return reach(address, password, tls)
+        except UserError as error:
+            if error.exit_code != NO_ANSWER or isinstance(error, MismatchError) or time.monotonic() > deadline:
+                raise
+            line.say(f"{error}; it may be starting, and is given {STARTING_SECONDS:.0f} s")
+        time.sleep(0.2)
+
+
+def _wait_for_leaders(address: str, password: str, tls: Tls | None) -> None:
+    deadline = time.monotonic() + FOUNDING_SECONDS
+    while True:
+        try:
+            with NodeClient(address, password, tls, LOOK_SECONDS) as node:
+                if all(shard["leader-id"] for shard in maps(node("REDRAFT", "SHARDS"))):
+                    return
+        except UserError as error:
+            told = str(error)
+        else:
+            told = "redraft: not every shard has a leader yet"
+        if time.monotonic() > deadline:
+            raise UserError(
+                f"{told}; the nodes know their cluster, and found it when all of them have met", exit_code=5
+            )
+        time.sleep(0.2)

@@ -1,0 +1,158 @@
+"""`redraft export --rdb FILE`: all that a cluster has, in a file that a Redis 7.0 loads.
+
+The leader of each shard sends a copy of one moment of that shard; those of several shards are some moments apart. The
+file is put in its place when it is whole, and was read once. Exit status: 0 it is there; 1 it cannot be written; 2 the
+command line is wrong; 3 no node answers; 4 a node has refused.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from typing import Any
+
+from redraft.cli.commands.slots import size
+from redraft.cli.common.client import (
+    LOOK_SECONDS,
+    NO_ANSWER,
+    NodeClient,
+    Reacher,
+    Tls,
+    add_node_options,
+    maps,
+    pairs,
+    tls_of,
+)
+from redraft.cli.common.output_file import output_path, replacing
+from redraft.cli.common.parser import Parser
+from redraft.cli.common.progress import ProgressLine
+from redraft.cli.common.versions import require_sharding
+from redraft.cli.transfer import report
+from redraft.cli.transfer.eof_marker import CopyEnd
+from redraft.cli.transfer.rdb_source import RdbSource
+from redraft.cli.transfer.selection import Selection
+from redraft.cli.transfer.shards import Shards
+from redraft.errors import UserError
+from redraft.node.commands.connection import REDIS_VERSION
+from redraft.rdb import file_writer
+from redraft.shard.entry import pack
+
+READ_BYTES = 1 << 18
+LINE_MAX = 1 << 10
+SILENCE_SECONDS = 600.0
+"""A node may take long to write a large memtable into its image first."""
+_MOVED = (
+    "redraft: slots have gone from one shard to another meanwhile, or the node that was asked has not heard of a move:"
+    " begin anew, perhaps at another node"
+)
+
+
+def run(words: list[str]) -> int:
+    """Run `redraft export`; the exit status. Raises UserError."""
+    parser = Parser(
+        prog="redraft export", description="Write all that a cluster has to a file that a Redis 7.0 loads.",
+        examples=("redraft export --rdb dump.rdb -a localhost:7001",),
+    )  # fmt: skip
+    parser.add_argument("--rdb", required=True, metavar="FILE", help="the file, which a Redis 7.0 loads")
+    add_node_options(parser)
+    parser.add_argument("--json", action="store_true", help="the report as JSON")
+    options = parser.parse_args(words)
+    path = output_path(options.rdb)
+    tls = tls_of(parser, options)
+    reach = Reacher(options.node_address, options.password, tls)
+    with reach() as node:
+        require_sharding(node, "export")
+        table, cluster_id = _table(node), _cluster_id(node)
+    if table["moves"]:  # their keys might be missed, or be exported twice
+        raise UserError("redraft: slots are on their way from one shard to another: see redraft moves", exit_code=4)
+    shards = Shards(reach)
+    line = ProgressLine(tells_when_piped=True)
+    began = time.monotonic()
+    try:
+        with replacing(path) as part:
+            with part.open("wb") as out:
+                _write(file_writer.FileWriter(out.write), shards, cluster_id, line)
+            if _have_slots_moved(reach, table, tls):
+                raise UserError(_MOVED, exit_code=4)
+            found = RdbSource(part, Selection((), ())).look(lambda done: line.show(f"reading it {100 * done:.0f} %"))
+    except OSError as error:
+        raise UserError(f"redraft: {path}: {error.strerror or error}") from error
+    finally:
+        line.clear()
+    told = {"source": options.rdb, **report.of_found(found), "seconds": round(time.monotonic() - began, 1)}
+    report.tell(told, as_json=options.json)
+    return 0
+
+
+def _write(file: file_writer.FileWriter, shards: Shards, cluster_id: str, line: ProgressLine) -> None:
+    """Write the records of all shards, each from its leader. Raises UserError, OSError."""
+    file.add(file_writer.note(b"redis-ver", REDIS_VERSION.encode()) + file_writer.note(b"ctime", b"%d" % time.time()))
+    for index, number in enumerate(shards.numbers):
+        with shards.connect(index) as node:
+            if _cluster_id(node) != cluster_id:  # behind a tunnel, the leader's address may mean another machine
+                raise UserError(
+                    f"redraft: {node.address} should lead shard {number}, but belongs to another cluster; "
+                    "run the export where the nodes' own addresses are reachable",
+                    exit_code=4,
+                )
+            require_sharding(node, "export")
+            _take(node, number, file, line)
+    file.end()
+
+
+def _cluster_id(node: NodeClient) -> str:
+    return str(pairs(node("REDRAFT", "STATUS"))["cluster-id"])
+
+
+def _have_slots_moved(reach: Reacher, first: dict[str, Any], tls: Tls | None) -> bool:
+    """Whether any node knows of a move that the `first` config table lacks. All are asked, since the node that has told
+    that one may be cut off from the others. Raises UserError."""
+    with reach() as node:
+        tables, members = [_table(node)], maps(first["nodes"])
+    for member in members if len(members) > 1 else ():
+        try:
+            with NodeClient(member["address"], node.password, tls, LOOK_SECONDS) as other:
+                table = _table(other)
+        except UserError as error:
+            print(f"{error}; it cannot be asked whether slots have moved", file=sys.stderr)
+            continue
+        # Behind a tunnel the address may be that of another cluster.
+        if member["incarnation"] in [each["incarnation"] for each in maps(table["nodes"])]:
+            tables.append(table)
+    return any(each["version"] > first["version"] and _layout(each) != _layout(first) for each in tables)
+
+
+def _table(node: NodeClient) -> dict[str, Any]:
+    return pairs(node("REDRAFT", "TABLE"))
+
+
+def _layout(table: dict[str, Any]) -> object:
+    """What a move changes in a config table. Earlier versions report no moves."""
+    return table.get("moves", []), table.get("last-move", 0), [shard["slots"] for shard in maps(table["shards"])]
+
+
+def _take(node: NodeClient, number: int, file: file_writer.FileWriter, line: ProgressLine) -> None:
+    """Add a shard's records to a file. Raises UserError."""
+    node.wait(SILENCE_SECONDS)
+    node.send(pack((b"REDRAFT", b"EXPORT", b"%d" % number)))
+    connection = node.detach()
+    try:
+        head = b""
+        while b"\n" not in head:
+            if len(head) > LINE_MAX:
+                raise UserError("redraft: the node does not answer as redraft does", exit_code=4)
+            head += _received(connection.recv(READ_BYTES))
+        told, _, data = head.partition(b"\n")
+        end = CopyEnd(told.strip())
+        file.add(end.take(data))
+        while not end.is_over:
+            file.add(end.take(_received(connection.recv(READ_BYTES))))
+            line.show(f"shard {number}: {size(end.taken)}")
+    except (TimeoutError, ConnectionError) as error:
+        raise UserError(f"redraft: shard {number} is not sent to its end: {error}", exit_code=NO_ANSWER) from error
+
+
+def _received(data: bytes) -> bytes:
+    if not data:
+        raise ConnectionResetError("the node has closed the connection")
+    return data

@@ -1,0 +1,209 @@
+"""`redraft import FILE|URL`: copy the data of a Redis or Valkey server into a running node or cluster.
+
+Exit status: 0 everything selected was imported; 1 the source file is unusable; 2 the command line is wrong; 3 a server
+does not answer; 4 the import is incomplete, or the cut-over did not happen.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from redraft.cli.common.client import NodeClient, Reacher, Tls, add_node_options, tls_of
+from redraft.cli.common.parser import Parser
+from redraft.cli.common.progress import ProgressLine, bar
+from redraft.cli.common.temp_dir import scratch
+from redraft.cli.transfer import agreement, report, source_files
+from redraft.cli.transfer.change_applier import marker_name
+from redraft.cli.transfer.file_import import FileImport
+from redraft.cli.transfer.file_source import Saved
+from redraft.cli.transfer.live import LiveImport
+from redraft.cli.transfer.loader import KEEP, NOT_ALL, REFUSE, add_existing
+from redraft.cli.transfer.selection import Selection, add_selection
+from redraft.cli.transfer.source import connect_source
+from redraft.common.addresses import is_url, parse_endpoint
+from redraft.errors import UserError
+
+SOURCE_PASSWORD = "REDRAFT_SOURCE_AUTH"
+MAX_PAUSE_SECONDS = 365 * 24 * 3600
+TLS_OPTIONS = ("source_cacert", "source_cert", "source_key")
+LIVE_OPTIONS = ("cut_over", "scan", "source_user", "source_password", "spool", *TLS_OPTIONS)
+
+
+def _parser() -> Parser:
+    parser = Parser(
+        prog="redraft import", description="Copy data from Redis or Valkey into a running node or cluster.",
+        examples=(
+            "redraft import dump.rdb -a localhost:7001",
+            "redraft import redis://old-server:6379 -a localhost:7001 --cut-over 120",
+        ),
+    )  # fmt: skip
+    parser.add_argument(
+        "source", metavar="SOURCE",
+        help="an RDB file; an AOF, its manifest or its directory; or a running server, as"
+        " redis[s]://[USER:PASSWORD@]HOST[:PORT][/DATABASE]",
+    )  # fmt: skip
+    add_node_options(parser)
+    add_selection(parser)
+    parser.add_argument(
+        "--exclude", action="append", default=[], metavar="PATTERN", help="leave out keys that match; may be repeated"
+    )
+    parser.add_argument("--drop-field-ttls", action="store_true", help="accept that hash fields lose their TTLs")
+    add_existing(parser)
+    parser.add_argument("--dry-run", action="store_true", help="validate and summarize a file; write nothing")
+    parser.add_argument("--json", action="store_true", help="the report as JSON")
+    live = parser.add_argument_group("importing from a running server")
+    live.add_argument(
+        "--cut-over", type=_pause_seconds, nargs="?", const=60, metavar="SECONDS",
+        help="once the target is complete, pause writes at the source for this long (default 60) so that clients can"
+        " switch, and exit. Without it, writes are replicated until Ctrl-C",
+    )  # fmt: skip
+    live.add_argument(
+        "--scan", action="store_true",
+        help="copy key by key, for servers that refuse replicas; concurrent writes may be missed",
+    )  # fmt: skip
+    live.add_argument("--source-user", default="", metavar="USER", help="the ACL user at the source")
+    live.add_argument(
+        "--source-password", default="", metavar="PASSWORD", help=f"better in the environment, as {SOURCE_PASSWORD}"
+    )
+    for name in ("cacert", "cert", "key"):
+        live.add_argument(f"--source-{name}", default="", metavar="FILE", help=f"as --{name}, for rediss://")
+    live.add_argument(
+        "--spool", metavar="DIR", help="where to buffer the snapshot and backlog (default: the temporary directory)"
+    )
+    return parser
+
+
+def _pause_seconds(text: str) -> int:
+    if not text.isdecimal() or not 1 <= int(text) <= MAX_PAUSE_SECONDS:
+        raise argparse.ArgumentTypeError(f"expected a number of seconds from 1 to {MAX_PAUSE_SECONDS}")
+    return int(text)
+
+
+def run(words: list[str]) -> int:
+    """Run `redraft import`, and return the exit status. Raises UserError."""
+    status = NOT_ALL
+    try:
+        with _interrupted_by(signal.SIGTERM), _interrupted_by(signal.SIGHUP):
+            result, as_json = _import(words)
+        status = 0 if report.is_complete(result) else NOT_ALL
+        report.tell(result, as_json=as_json)
+        sys.stdout.flush()
+    except BrokenPipeError:  # `main` would turn this into success
+        for stream in (sys.stdout, sys.stderr):
+            os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
+    return status
+
+
+@contextmanager
+def _interrupted_by(number: signal.Signals) -> Iterator[None]:
+    """Turn a fatal signal into KeyboardInterrupt, so that the import can say what it leaves behind."""
+    before = signal.getsignal(number)
+    if before is signal.SIG_DFL:
+        signal.signal(number, signal.default_int_handler)
+    try:
+        yield
+    finally:
+        signal.signal(number, before)
+
+
+def _import(words: list[str]) -> tuple[dict[str, Any], bool]:
+    """Import, and return the report and whether to print it as JSON. Raises UserError."""
+    parser = _parser()
+    options = parser.parse_args(words)
+    if not options.source:
+        parser.error("SOURCE is empty")
+    connect = _source(parser, options) if is_url(options.source) else None
+    if connect is None:
+        _reject(parser, options, LIVE_OPTIONS, "needs a running server as the source, not a file")
+    selection = Selection(options.db, options.match, options.exclude, drops_field_ttls=options.drop_field_ttls)
+    if selection.merges_databases and options.existing == REFUSE and not options.dry_run:
+        parser.error("--db merges databases whose keys may collide; choose --existing replace or keep")
+    reach = Reacher(options.node_address, options.password, tls_of(parser, options))
+    line = ProgressLine(tells_when_piped=True)
+    try:
+        if connect is None:
+            result = _import_files(options, reach, selection, line)
+        else:
+            result = _import_live(options, connect, reach, selection, line)
+        if not options.dry_run and result.get("brought") == 0 and not result["keys"] and not result.get("executed"):
+            line.say("redraft: warning: no keys were imported; the source has none, or none is selected")
+    finally:
+        line.clear()
+    return {"source": options.source, **result}, options.json
+
+
+def _reject(parser: Parser, options: argparse.Namespace, names: tuple[str, ...], reason: str) -> None:
+    """Raise a usage error if one of the named options was given."""
+    for name in names:
+        if getattr(options, name):
+            parser.error(f"--{name.replace('_', '-')} {reason}")
+
+
+def _import_files(
+    options: argparse.Namespace, reach: Reacher, selection: Selection, line: ProgressLine
+) -> dict[str, Any]:
+    unmapped = Selection([(number, number) for number, _ in options.db], options.match, options.exclude)
+    compare = partial(agreement.difference, unmapped, lambda _: line.show("comparing the AOF with the dump"))
+    files = source_files.resolve(Path(options.source), lambda sentence: line.say(f"redraft: {sentence}"), compare)
+    saved = Saved(files, selection, lambda part: line.show(f"reading through {_percent(part)}"))
+    line.clear()
+    result = report.of_saved(saved)
+    return result if options.dry_run else result | FileImport(saved, reach, selection, line).run(options.existing)
+
+
+def _source(parser: Parser, options: argparse.Namespace) -> Callable[[], NodeClient]:
+    """A function that connects to the source. Moves the URL's database to `options.db`, and removes the credentials
+    from `options.source`. Raises UserError."""
+    try:
+        endpoint = parse_endpoint(options.source)
+    except ValueError as error:
+        parser.error(str(error))
+    options.source = endpoint.url
+    _reject(parser, options, ("dry_run",), "is for files")
+    if options.scan:
+        _reject(parser, options, ("cut_over",), "cannot be combined with --scan, which misses concurrent writes")
+    if not endpoint.tls:
+        _reject(parser, options, TLS_OPTIONS, "needs a rediss:// URL")
+    if not options.source_cert:
+        _reject(parser, options, ("source_key",), "needs --source-cert")
+    if endpoint.database is not None:
+        if any(number != endpoint.database for number, _ in options.db):
+            parser.error(f"the URL selects database {endpoint.database}, but --db selects another")
+        options.db = options.db or [(endpoint.database, endpoint.database)]
+    user, password = endpoint.credentials(options.source_password or os.environ.get(SOURCE_PASSWORD, ""))
+    user, password = options.source_user or user, options.source_password or password
+    if user not in ("", "default") and not password:
+        parser.error(f"the source's user needs a password; set {SOURCE_PASSWORD}")
+    tls = Tls(options.source_cacert, options.source_cert, options.source_key) if endpoint.tls else None
+    return partial(connect_source, endpoint.address, tls, user, password)
+
+
+def _import_live(
+    options: argparse.Namespace,
+    connect: Callable[[], NodeClient],
+    reach: Reacher,
+    selection: Selection,
+    line: ProgressLine,
+) -> dict[str, Any]:
+    if options.existing == KEEP and not options.scan:
+        raise UserError(
+            "redraft: --existing keep is for files of RDB and --scan: what follows would change the keys that are kept"
+        )
+    with scratch("import", options.spool) as directory:
+        live = LiveImport(connect, reach, selection, line, directory)
+        if options.scan:
+            return live.scan(options.existing)
+        name = marker_name(repr((options.source, options.db, options.match, *options.exclude)).encode())
+        return live.run(name, options.existing, options.cut_over)
+
+
+def _percent(part: float) -> str:
+    return f"{bar(int(100 * part))} {100 * part:.0f} %"

@@ -1,0 +1,177 @@
+"""`redraft local --dir DIR`: a cluster on this machine, for trying things out.
+
+The directory holds one directory for each node, and `local.json`: the ports, and a secret that only these nodes know.
+Exit status: 0 all nodes ran until they were told to stop; 1 one ended before, or could not be stopped in order; 2 the
+command line is wrong.
+"""
+
+from __future__ import annotations
+
+import os
+import secrets
+import socket
+from collections.abc import Callable
+from contextlib import ExitStack
+from pathlib import Path
+
+import msgspec
+
+from redraft.cli.common.argument_types import local_directory
+from redraft.cli.common.parser import Parser
+from redraft.config.settings import Settings
+from redraft.errors import StorageError, UserError
+from redraft.server.net.listeners import check_ports
+from redraft.server.processes.local_cluster import Child, LocalCluster
+from redraft.storage.directory import make_directory, read_identity
+
+FILE, PROCESSES_FILE = "local.json", "processes.json"
+"""The file with the `Plan`, in the directory of `redraft local` and in that of `redraft server --processes`."""
+WHOSE = {
+    FILE: "a cluster of redraft local: start it with that",
+    PROCESSES_FILE: "several processes: start them with --processes",
+}
+OWN = (
+    "port", "tls-port", "dir", "unixsocket", "node-id", "initial-cluster", "bootstrap", "await-cluster", "join",
+    "rejoin", "announce-address", "processes",
+)  # fmt: skip
+"""Options that differ from node to node: `redraft local` sets them, so the user may not."""
+FIRST_PORT = 7001
+MOST_NODES = 99
+
+
+class Plan(msgspec.Struct, frozen=True):
+    """What the directory says of its cluster."""
+
+    ports: list[int]
+    """The ports of node 1, node 2 and so on."""
+    secret: str
+    """The nodes' cluster-secret; empty if they join a cluster, which has its own."""
+
+
+def run(arguments: list[str]) -> int:
+    """Run the nodes until told to stop; the exit status. Raises UserError, StorageError."""
+    parser = Parser(
+        prog="redraft local",
+        description="Run a cluster on this machine, all nodes below one directory. The same directory starts the same "
+        "cluster again.",
+        epilog="What follows -- goes to every node.",
+        examples=("redraft local --dir /tmp/cluster", "redraft local --dir /tmp/cluster -- --appendfsync everysec"),
+    )
+    parser.add_argument(
+        "--dir", required=True, type=local_directory, help="where the nodes' directories are, or shall be"
+    )
+    parser.add_argument("--nodes", type=int, help="how many nodes (default: as many as the directory has, or 3)")
+    parser.add_argument(
+        "--port", type=int,
+        help=f"of the first node; the others have the next ones. 0: any that are free (default: those of the last "
+        f"time, or {FIRST_PORT})",
+    )  # fmt: skip
+    parser.add_argument("options", nargs="*", metavar="-- OPTION", help="options of `redraft server` for every node")
+    options = parser.parse_args(arguments)
+    settings = _settings(options.options)
+    path = Path(options.dir)
+    check_whose(path, FILE)
+    try:
+        make_directory(path)
+        _check_complete(path, options.nodes)
+        # Another process that listens on one of the ports would be mistaken for our node.
+        plan = make_plan(path / FILE, options.nodes, options.port, lambda ports: check_ports(settings, ports))
+    except OSError as error:
+        raise StorageError(f"the directory {path} cannot be used: {error.strerror or error}") from error
+    members = ",".join(f"{number}=127.0.0.1:{port}" for number, port in enumerate(plan.ports, 1))
+    children = [
+        Child(
+            f"n{number}",
+            f"127.0.0.1:{port}",
+            ("--port", str(port), "--dir", str(path / f"n{number}"), "--node-id", str(number),
+             "--initial-cluster", members, *options.options, "--http-port", str(_http_port(settings, number))),
+            f"cluster-secret {plan.secret}\n",
+        )
+        for number, port in enumerate(plan.ports, 1)
+    ]  # fmt: skip
+    return LocalCluster(children, settings.requirepass).run()
+
+
+def _settings(words: list[str]) -> Settings:
+    """Parse the options that all nodes get. Raises UserError, also for an option in `OWN`."""
+    if words and not words[0].startswith("--"):
+        raise UserError("redraft: only server options may follow --, not a config file", exit_code=2)
+    for name in (word.partition("=")[0].removeprefix("--").lower() for word in words if word.startswith("--")):
+        if name in OWN:
+            raise UserError(f"redraft: the nodes cannot all have the same {name}: leave it out behind --", exit_code=2)
+    return Settings.from_command_line(words)
+
+
+def _check_complete(path: Path, nodes: int | None) -> None:
+    """Raise UserError if the plan was lost, and a new one might leave out existing nodes."""
+    if nodes is None and not (path / FILE).exists() and any(path.glob("n*/node.json")):
+        raise UserError(f"redraft: {path} has node directories but no {FILE}; give its size with --nodes")
+
+
+def _http_port(settings: Settings, number: int) -> int:
+    """The HTTP port of node `number`: ports count up from the first node's."""
+    return settings.http_port + (number - 1 if settings.http_port > 0 else 0)
+
+
+def check_whose(path: Path, file: str = "") -> None:
+    """Raise UserError if a directory was made by another kind of start: the nodes would not find the data there. `file`
+    names this kind: `FILE`, `PROCESSES_FILE`, or nothing for a single node."""
+    for other, whose in WHOSE.items():
+        if other != file and os.path.exists(path / other):  # Path.exists may raise PermissionError
+            raise UserError(f"redraft: {path} is of {whose}")
+    if file and read_identity(path) is not None:
+        raise UserError(f"redraft: {path} is of one node: start that by itself, or these in another directory")
+
+
+def make_plan(
+    path: Path, nodes: int | None, port: int | None, check: Callable[[list[int]], None], *, has_secret: bool = True
+) -> Plan:
+    """Choose the nodes' ports, pass them to `check`, which may refuse them, and write the plan to `path`. A new plan
+    gets a random secret if `has_secret`. Raises UserError, StorageError, OSError."""
+    known = _read(path)
+    count = nodes if nodes is not None else len(known.ports) if known is not None else 3
+    if not 1 <= count <= MOST_NODES:
+        raise UserError(f"redraft: --nodes is from 1 to {MOST_NODES}", exit_code=2)
+    if known is not None and len(known.ports) != count:
+        raise UserError(f"redraft: {path.parent} has a cluster of {len(known.ports)} nodes, not {count}", exit_code=2)
+    if port is None:
+        ports = known.ports if known is not None else _from(FIRST_PORT, count)
+    else:
+        ports = _free(count) if port == 0 else _from(port, count)
+    check(ports)
+    plan = Plan(ports, known.secret if known is not None else secrets.token_hex(20) if has_secret else "")
+    temporary = path.with_suffix(".new")
+    temporary.unlink(missing_ok=True)
+    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        file.write(msgspec.json.encode(plan) + b"\n")
+    temporary.replace(path)
+    return plan
+
+
+def _read(path: Path) -> Plan | None:
+    if not path.exists():
+        return None
+    try:
+        plan = msgspec.json.decode(path.read_bytes(), type=Plan)
+    except msgspec.MsgspecError as error:
+        raise StorageError(f"{path} is damaged: {error}") from error
+    if not plan.ports:
+        raise StorageError(f"{path} is damaged: it names no ports")
+    return plan
+
+
+def _from(first: int, count: int) -> list[int]:
+    if not 1 <= first <= 65536 - count:
+        raise UserError(f"redraft: there are no {count} ports from {first} on", exit_code=2)
+    return list(range(first, first + count))
+
+
+def _free(count: int) -> list[int]:
+    """Ports that are free now."""
+    with ExitStack() as stack:
+        found = []
+        for _ in range(count):
+            sock = stack.enter_context(socket.socket())
+            sock.bind(("127.0.0.1", 0))
+            found.append(int(sock.getsockname()[1]))
+    return found

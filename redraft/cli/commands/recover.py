@@ -1,0 +1,172 @@
+"""`redraft recover --dir DIR`: go on with one node when the majority of its cluster is gone for good. With several
+directories, `--dir DIR --dir DIR --to NEW`, go on with what all these have.
+
+Exit status: 0 it is done; 1 the directory cannot be used; 2 the command line is wrong, or it was not confirmed; 3 a
+node is running there.
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from pathlib import Path
+
+from redraft.cli.common.argument_types import local_directory
+from redraft.cli.common.offline import confirm, members, refuse_parent_directory
+from redraft.cli.common.parser import Parser
+from redraft.errors import DirectoryInUseError, UserError
+from redraft.ids import GroupId
+from redraft.server.recovery import merge_survivors
+from redraft.server.recovery.force_new_cluster import Survivor, complete_recovery, look, recover, shards_elsewhere
+from redraft.server.recovery.restore import require_empty
+from redraft.server.store.shard_storage import open_shard, shard_groups
+from redraft.storage.directory import DataDirectory, read_identity
+from redraft.storage.log_store import LogStore
+
+CONFIRMATION = "recover"
+TOGETHER = """
+This makes a new cluster of one node that has all of this. The directories stay as they are.
+  * What only nodes have acknowledged that are not named here is lost. Name all that are left.
+  * The last entries may never have been acknowledged; now all of them count.
+  * Do not start the old nodes again: together they might go on as the old cluster.
+"""
+
+
+def run(arguments: list[str]) -> int:
+    """Run `redraft recover`; the exit status. Raises UserError, StorageError."""
+    parser = Parser(
+        prog="redraft recover",
+        description="Make a stopped node a cluster of its own, with all that is in its log, when the majority of its "
+        "cluster is gone for good. Writes that were acknowledged without it are lost.",
+        examples=("redraft recover --dir n1", "redraft recover --dir n1 --dir n2 --to together"),
+    )
+    parser.add_argument(
+        "--dir", required=True, action="append", type=local_directory,
+        help="the node's data directory; give those of all nodes that are left: of each shard the one counts that has"
+        " most of it",
+    )  # fmt: skip
+    parser.add_argument(
+        "--to",
+        type=local_directory,
+        metavar="NEW",
+        help="with several: the data directory of the new cluster's first node",
+    )
+    parser.add_argument("--yes", action="store_true", help="do it without asking")
+    options = parser.parse_args(arguments)
+    paths = [Path(each) for each in options.dir]
+    if (len(paths) > 1) != bool(options.to):
+        parser.error("several directories need --to, where what they have is put together; one does not take it")
+    if len({path.resolve() for path in paths}) < len(paths):
+        parser.error("a directory is given twice")
+    if options.to and any(Path(options.to).resolve().is_relative_to(path.resolve()) for path in paths):
+        parser.error("--to must be outside the directories that are recovered")
+    for path in paths:
+        refuse_parent_directory(path)
+        if (identity := read_identity(path)) is None:
+            raise UserError(f"redraft: {path} is not a node's directory: it has no node.json")
+        if identity.removed or identity.outdated:
+            print(f"warning: {path} is stale: its cluster continued without it, so it lacks the later writes")
+    try:
+        return _unite(paths, Path(options.to), yes=options.yes) if options.to else _recover(path, yes=options.yes)
+    except DirectoryInUseError as error:
+        raise UserError(f"redraft: {error}: stop the node first", exit_code=3) from error
+
+
+def _unite(paths: list[Path], new: Path, *, yes: bool) -> int:
+    """Make a new node of what several have. Raises UserError, StorageError."""
+    require_empty(new)
+    with ExitStack() as stack:
+        left = [stack.enter_context(merge_survivors.opened(path)) for path in paths]
+        chosen = merge_survivors.choose(left)
+        images = merge_survivors.choose_images(chosen, left)
+        count = max(each.directory.identity.shards for each in chosen.values())
+        for shard in map(GroupId, range(1, count + 1)):
+            print(f"shard {shard}: {_origin(shard, chosen.get(shard), images.get(shard))}")
+        print(TOGETHER, end="")
+        confirm(CONFIRMATION, yes=yes)
+        merge_survivors.unite(chosen, images, new)
+    if not all(image.is_whole for image in images.values()):
+        print(_repair_first(new))
+    print(f"start it with: redraft server --dir {new}")
+    print("it needs the options that the old nodes had, and new nodes come to it with --join HOST:PORT")
+    return 0
+
+
+def _origin(shard: GroupId, log: merge_survivors.Remains | None, image: merge_survivors.ChosenImage | None) -> str:
+    """Whose log a shard gets, and whose image."""
+    if log is None or image is None:
+        return "nobody has it, and it will be empty"
+    term, last = log.end(shard)
+    told = f"from {log.directory.path}, whose log ends with entry {last} of term {term}"
+    if not image.is_whole:
+        return f"{told}; its image is damaged, and no other can take its place: a repair may cost keys"
+    if image.survivor is None:
+        return f"{told}; its image is damaged, but the log has all that was in it"
+    if image.survivor is not log:
+        return f"{told}; its image is damaged, and that of {image.survivor.directory.path} takes its place"
+    return told
+
+
+def _repair_first(path: Path) -> str:
+    return f"an image is damaged; before you start the node, run: redraft repair {path}"
+
+
+def _recover(path: Path, *, yes: bool) -> int:
+    """Make a node a cluster of its own. Raises UserError, StorageError."""
+    with ExitStack() as stack:
+        directory = stack.enter_context(DataDirectory(path))
+        store = LogStore.of(directory)
+        stack.callback(store.close)
+        images = [open_shard(directory, store, group).image for group in shard_groups(directory.identity)]
+        for image in images:
+            stack.callback(image.close)
+        damaged = [
+            group for group, image in zip(shard_groups(directory.identity), images, strict=True) if not image.is_whole()
+        ]
+        if complete_recovery(directory, store, images):
+            print("the recovery that was begun is complete")
+        else:
+            elsewhere = shards_elsewhere(directory, store)
+            survivor = look(directory, store, images)
+            if not survivor.last:
+                raise UserError(f"redraft: the log of {path} is empty: there is nothing to recover")
+            if survivor.is_alone and not (directory.identity.outdated or elsewhere):
+                raise UserError(f"redraft: node {survivor.node} is the only member of its cluster already: start it")
+            print(_warning(survivor, path, elsewhere, damaged), end="")
+            confirm(CONFIRMATION, yes=yes)
+            recover(directory, store, images)
+        print(f"node {directory.identity.node_id} is a cluster of its own now, {directory.identity.cluster_id}")
+        if damaged:
+            print(_repair_first(path))
+        print("start it with the options that it had; new nodes come to it with --join HOST:PORT")
+    return 0
+
+
+def _warning(survivor: Survivor, path: Path, elsewhere: list[GroupId], damaged: list[GroupId]) -> str:
+    first_unknown = survivor.commit + 1
+    lines = [
+        f"node {survivor.node} of cluster {survivor.cluster_id}, {path}",
+        f"  members: {members(survivor.conf)}",
+        f"  its log ends with entry {survivor.last} of term {survivor.last_term};"
+        f" up to entry {survivor.commit} it is known to be committed",
+        "",
+        "This makes it the only member of a new cluster that has everything in this log.",
+        f"  * What the other nodes have acknowledged after entry {survivor.last} without this one is lost.",
+    ]
+    if first_unknown <= survivor.last:
+        which = f"Entry {survivor.last}" if first_unknown == survivor.last else f"From entry {first_unknown} on, writes"
+        lines.append(f"  * {which} may never have been acknowledged; now all of it counts.")
+    if not survivor.conf.is_voter(survivor.node):
+        lines.append("  * This node does not vote: acknowledged writes need not have been on it. A voter is better.")
+    if elsewhere:
+        which = f"shards {', '.join(map(str, elsewhere))}" if len(elsewhere) > 1 else f"shard {elsewhere[0]}"
+        lines.append(f"  * It has nothing of {which}: nothing will be there.")
+    lines += [f"  * Its image of shard {group} is damaged: a repair may cost keys." for group in damaged]
+    lines += [
+        "  * If several nodes are left, do not recover one of them alone: each may have what the others lack. Bring",
+        "    their directories to one machine, and say: redraft recover --dir THIS --dir OTHER --to NEW",
+        "  * The other nodes of the old cluster are refused from now on. If it is lost, do not start them: together",
+        "    they might go on as the old cluster. Delete their directories, and let new nodes join. If it goes on,",
+        "    and this is a copy, leave them as they are.",
+        "",
+    ]
+    return "\n".join(lines)

@@ -1,0 +1,174 @@
+"""`redraft rebalance`, `replicas`, `diff`: which nodes hold which shards, and what has changed."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from redraft.cli.common.client import NO_ANSWER, AnyNode, Asked, NodeClient, RefusedError, maps, pairs
+from redraft.cli.common.progress import ProgressLine, bar
+from redraft.cli.common.tables import shown
+from redraft.errors import UserError
+
+NOT_IN_TIME = "UNKNOWN it was not done in time"
+NOBODY_LEADS = "but nobody leads"
+UNDER_WAY = "a change is under way: "
+PAUSE_SECONDS = 0.5
+STUCK_SECONDS = 600
+"""How long the config table may stay as it is while something goes on: a large shard comes to a node in one step."""
+
+
+def replicas(node: Asked, shard: int, nodes: list[int]) -> dict[str, Any]:
+    """Have a shard held by some nodes, and by no others; it is done when this returns. Raises UserError."""
+    if len({*nodes}) < len(nodes):
+        raise UserError("redraft: a node is given twice; it can hold only one replica of a shard", exit_code=2)
+    _insist(node, ("REPLICAS", str(shard), *map(str, nodes)), lambda _: None)
+    return {"shard": shard, "nodes": sorted({*nodes})}
+
+
+def promote(node: AnyNode, number: int) -> dict[str, Any]:
+    """Make a learner a voter. Raises UserError, also if it is a voter already, unless this call may have promoted it
+    through a node that was lost."""
+    try:
+        node("REDRAFT", "PROMOTE", str(number))
+    except RefusedError as error:
+        if not node.asked_again or "is a voter already" not in str(error):
+            raise
+    return {"promoted": number}
+
+
+def rebalance_replicas(node: Asked, watched: Callable[[], AnyNode], *, dry_run: bool) -> list[dict[str, Any]]:
+    """Move replicas until all nodes hold equally many. The planned moves are printed first, and returned. `watched`
+    makes a second connection, which polls the progress. Raises UserError."""
+    moves = maps(node("REDRAFT", "REBALANCE", "PLAN"))
+    if dry_run:
+        return moves
+    for move in moves:
+        print(in_words(move), file=sys.stderr)
+    line, began = ProgressLine(tells_when_piped=True), time.monotonic()
+    with watched() as other:
+
+        def look() -> None:
+            shards = maps(pairs(other("REDRAFT", "TABLE"))["shards"])
+            done = sum(_is_made(move, shards) for move in moves)
+            line.show(_in_a_line(done, len(moves), time.monotonic() - began))
+
+        try:
+            _insist(node, ("REBALANCE",), lambda _: None, look)
+        finally:
+            line.clear()
+    return moves
+
+
+def in_words(move: dict[str, Any]) -> str:
+    """Describe one move of `rebalance_replicas` for people."""
+    return f"shard {move['id']}: from nodes {shown(move['from'])} to {shown(move['to'])}"
+
+
+def _is_made(move: dict[str, Any], shards: list[dict[str, Any]]) -> bool:
+    """Whether a shard is on the nodes where it is to be, and those that it had before have let go of it."""
+    return any(
+        shard["id"] == move["id"] and {*shard["replicas"]} == {*move["to"]} and not shard["leaving"] for shard in shards
+    )
+
+
+def _in_a_line(done: int, count: int, seconds: float) -> str:
+    """How far moves are, for people.
+
+    >>> _in_a_line(1, 4, 20.0)
+    '[#####...............] 1 of 4 shards, 3 a minute, about 60 s left'
+    """
+    left = f", {done / seconds * 60:.0f} a minute, about {seconds / done * (count - done):.0f} s left" if done else ""
+    return f"{bar(100 * done // max(1, count))} {done} of {count} shards{left}"
+
+
+def take_out(
+    node: NodeClient, others: Callable[[], NodeClient], number: int, *words: str, successor: int | None = None
+) -> None:
+    """Have a node taken out of the cluster, with a successor if another one is to take its place; before that it hands
+    over all that it has. Where another one is leaving, that is waited for. If the node that was asked dies, another one
+    is asked, to which `others` connects. Raises UserError."""
+    is_told = waits = False
+
+    def tell(table: dict[str, Any]) -> None:
+        nonlocal is_told
+        is_told, is_new = True, not is_told
+        for each in maps(table.get("nodes", [])):
+            if each["id"] == number and each["leaving"] and each["successor"] != successor:
+                other = f"node {each['successor']}" if each["successor"] else "no other node"
+                raise UserError(f"redraft: by now {other} is to take the place of node {number}")
+        if is_new:
+            print(f"node {number} hands over what it has", file=sys.stderr)
+
+    while True:
+        try:
+            return _insist(node, words, tell)
+        except UserError as error:
+            if is_told and f"node {number} is not a member" in str(error):
+                return None  # it is out by now
+            if UNDER_WAY in str(error):
+                if not waits:
+                    print(f"{str(error).partition(UNDER_WAY)[2]}: node {number} waits for that", file=sys.stderr)
+                waits = True
+                time.sleep(PAUSE_SECONDS)
+                continue
+            if error.exit_code != NO_ANSWER:
+                raise
+        try:
+            node = others()
+        except UserError as error:
+            if is_told and words == ("LEAVE",):
+                advice = f"node {number} may still be a member; check redraft members before deleting its data"
+                raise UserError(f"{error}; {advice}", exit_code=5) from error
+            raise
+        if all(each["id"] != number for each in maps(pairs(node("REDRAFT", "TABLE"))["nodes"])):
+            return None
+        is_told, words = True, ("REMOVE", str(number)) if words == ("LEAVE",) else words
+
+
+def _insist(
+    node: Asked,
+    words: tuple[str, ...],
+    again: Callable[[dict[str, Any]], None],
+    meanwhile: Callable[[], None] | None = None,
+) -> None:
+    """Repeat a REDRAFT command that timed out until it succeeds, as long as the config table keeps changing
+    (`STUCK_SECONDS`): asking twice does no harm, unless somebody else has decided otherwise since. `again` is called
+    with the config table before each time but the first, and may raise UserError; `meanwhile` is called now and
+    then."""
+    version, since, is_told = -1, 0.0, False
+    while True:
+        try:
+            node("REDRAFT", *words, meanwhile=meanwhile)
+            return
+        except RefusedError as error:
+            table = pairs(node("REDRAFT", "TABLE"))
+            if NOT_IN_TIME not in str(error):
+                raise
+            if table["version"] != version:
+                version, since = table["version"], time.monotonic()
+            elif NOBODY_LEADS in str(error) or time.monotonic() - since >= STUCK_SECONDS:
+                raise
+            elif not is_told:
+                is_told = True
+                doing = str(error).partition(f"{NOT_IN_TIME}: ")[2]
+                print(f"{doing}: it takes a while, and redraft status tells how far the nodes are", file=sys.stderr)
+            again(table)
+
+
+def differences(before: dict[str, Any], after: dict[str, Any]) -> Iterator[str]:
+    """What has changed from one version of the config table to another, in sentences."""
+    if before["level"] != after["level"]:
+        yield f"the feature level is {after['level']}, and was {before['level']}"
+    for kind, rows in (("node", "nodes"), ("shard", "shards")):
+        old, new = ({row["id"]: row for row in table[rows]} for table in (before, after))
+        for number in sorted({*old, *new}):
+            if number not in new:
+                yield f"{kind} {number} is gone"
+            elif number not in old:
+                yield f"{kind} {number} is new"
+            for name, value in new.get(number, {}).items():
+                if number in old and old[number].get(name) != value:
+                    yield f"{kind} {number}: {name} {shown(value)}, was {shown(old[number].get(name))}"

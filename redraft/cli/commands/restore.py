@@ -1,0 +1,161 @@
+"""`redraft restore --from DIR --dir NEW [--at TIME]`: make a new cluster of a backup. Or, with `--into HOST:PORT`,
+bring keys of it to a cluster that runs.
+
+Exit status: 0 it is done; 1 it cannot be done; 2 the command line is wrong; 3 no node answers; 4 the target has refused
+something, which is named.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from redraft.cli.backup import legacy
+from redraft.cli.backup.plan import plan_restore
+from redraft.cli.backup.records import ConfigLog, ShardCopy, time_of
+from redraft.cli.backup.store import Store, file_key, opened
+from redraft.cli.backup.times import parse_time
+from redraft.cli.commands.slots import size
+from redraft.cli.common.client import NodeAddresses, Reacher, add_access_options, tls_of
+from redraft.cli.common.offline import moment
+from redraft.cli.common.parser import Parser
+from redraft.cli.common.progress import ProgressLine
+from redraft.cli.common.temp_dir import scratch
+from redraft.cli.transfer import report
+from redraft.cli.transfer.live import LiveImport
+from redraft.cli.transfer.loader import NOT_ALL, add_existing
+from redraft.cli.transfer.selection import Selection, add_selection
+from redraft.cli.transfer.temp_server import served
+from redraft.errors import DirectoryInUseError
+from redraft.ids import GroupId
+from redraft.raft.messages import Entry
+from redraft.server.recovery.restore import RestoredShard, require_empty, restore
+
+_INTO_ONLY = ("db", "match", "existing", "password", "tls", "cacert", "cert", "key")
+
+
+def run(words: list[str]) -> int:
+    """Run `redraft restore`; the exit status. Raises UserError, StorageError."""
+    parser = Parser(
+        prog="redraft restore",
+        description="Make the directory of a node that is a cluster of its own, with all that a backup has. Other nodes"
+        " can join it, and it can have other shards (redraft split). Or bring keys of a backup to a cluster that runs.",
+        examples=(
+            "redraft restore --from backups --at '2026-11-29 12:00:00' --dir restored",
+            "redraft restore --from backups --into localhost:7001 --match 'user:*' --existing replace",
+        ),
+    )
+    parser.add_argument(
+        "--from", dest="source", required=True, metavar="DIR",
+        help="the directory of the backups, or s3://BUCKET[/PREFIX]",
+    )  # fmt: skip
+    parser.add_argument("--backup", metavar="NAME", help="which one; else the newest that will do")
+    parser.add_argument(
+        "--at", type=parse_time, default=None, metavar="TIME",
+        help="as of this time: '2026-11-29 12:00:00' (UTC), 2026-11-29T13:00:00+01:00, or Unix seconds or milliseconds;"
+        " by default the latest that `redraft backup list` shows. Times between backups need archive-log or"
+        " `redraft backup --follow`",
+    )  # fmt: skip
+    parser.add_argument(
+        "--partial", action="store_true", help="if the archive is incomplete, restore as much of each shard as there is"
+    )
+    where = parser.add_mutually_exclusive_group(required=True)
+    where.add_argument("--dir", metavar="NEW", help="the new node's data directory")
+    where.add_argument("--into", action=NodeAddresses, metavar="HOST[:PORT]", help="any node of a cluster that runs")
+    parser.add_argument("--dry-run", action="store_true", help="only tell what would be made or brought")
+    into = parser.add_argument_group("into a cluster that runs")
+    add_access_options(into)
+    add_selection(into)
+    add_existing(into)
+    parser.add_argument("--json", action="store_true", help="the report as JSON")
+    options = parser.parse_args(words)
+    for name in ("dir", "into", "backup"):
+        if getattr(options, name) == "":
+            parser.error(f"--{name} is empty")
+    if options.dir:
+        for name in _INTO_ONLY:
+            if getattr(options, name) != parser.get_default(name):
+                parser.error(f"--{name} needs --into: --dir restores the whole backup")
+        if "://" in options.dir:
+            parser.error("--dir takes a directory, not a URL; use --into for a running cluster")
+        result, lines = _restore(options, Path(options.dir), dry_run=options.dry_run)
+        lines.append("nothing was made" if options.dry_run else f"start it with: redraft server --dir {options.dir}")
+        print(json.dumps(result) if options.json else "\n".join(lines))
+        return 0
+    reach = Reacher(options.into, options.password, tls_of(parser, options))
+    with scratch("restore") as path:
+        line = ProgressLine(tells_when_piped=True)
+        result, lines = _restore(options, path / "node")
+        line.say("\n".join(lines))
+        with served(path / "node") as connect:
+            selection = Selection(options.db, options.match)
+            done = LiveImport(connect, reach, selection, line, path).scan(options.existing, only_reads=options.dry_run)
+    line.clear()
+    done["written-by"] = "all that it has" if selection.is_whole else "what was asked for"
+    report.tell({"source": f"backup {result['backup']}", **done}, as_json=options.json)
+    return 0 if report.is_complete(done) else NOT_ALL
+
+
+def _restore(options: argparse.Namespace, path: Path, *, dry_run: bool = False) -> tuple[dict[str, Any], list[str]]:
+    """Create a node's directory, or with `dry_run` check that this is possible. Return the report as JSON fields and as
+    lines of text. Raises UserError, StorageError."""
+    require_empty(path)
+    with opened(options.source, keep_downloads=True) as store:
+        plan = plan_restore(store, (options.backup or "").removesuffix(".json"), options.at, partial=options.partial)
+        covered, backup = plan.covered, plan.covered.backup
+        times = {copy.shard: copy.time_ms for copy in covered.copies}
+
+        def replayed(copy: ShardCopy) -> Iterator[Entry]:
+            for entry in plan.entries(store, copy):
+                times[copy.shard] = time_of(entry) or times[copy.shard]
+                yield entry
+
+        config = msgspec.msgpack.decode(store.read(covered.config_key), type=ConfigLog)
+        shards = [RestoredShard(GroupId(copy.shard), [*_files(store, copy)], replayed(copy)) for copy in covered.copies]
+        lines = [] if backup.chain else [f"backup {backup.name} was {legacy.CAVEAT}: check the times below"]
+        if dry_run:
+            count = sum(1 for shard in shards for _ in shard.entries)
+            lines.append(f"backup {backup.name}: {size(backup.size())}, and {count:,} entries of the log after it")
+        else:
+            with _undone_on_failure(path):
+                restore(path, config.conf, config.entries, shards)
+    for shard, time_ms in times.items():
+        empty = "has no restorable writes" if plan.is_partial else "had no writes yet"
+        lines.append(f"shard {shard} is as of {moment(time_ms)}" if time_ms else f"shard {shard} {empty}")
+    until = moment(covered.until_ms if options.at is None else min(options.at, covered.until_ms))
+    if plan.is_partial:
+        lines += [*covered.problems, f"partial restore: nothing is known of what came after {until} in some shards"]
+    elif backup.chain:
+        lines.append(f"it has every write acknowledged until {until}")
+    return {"backup": backup.name, "until": until, "partial": plan.is_partial, "dry-run": dry_run}, lines
+
+
+def _files(store: Store, copy: ShardCopy) -> Iterator[tuple[str, Path]]:
+    for file in copy.files:
+        with store.objects.fetch(file_key(copy.shard, file)) as path:
+            yield file.name, path
+
+
+@contextmanager
+def _undone_on_failure(path: Path) -> Iterator[None]:
+    """Remove what a failed restore has created in an empty directory, so that it can be run again."""
+    require_empty(path)
+    existed, before = path.exists(), set(path.glob("*"))
+    try:
+        yield
+    except DirectoryInUseError:
+        raise  # the files belong to another process
+    except BaseException:
+        for created in set(path.glob("*")) - before if existed else {path}:
+            if created.is_file():
+                created.unlink()
+            else:
+                shutil.rmtree(created, ignore_errors=True)
+        raise

@@ -1,0 +1,55 @@
+"""`redraft server`: run a node, or look at what its configuration comes to."""
+
+from __future__ import annotations
+
+from redraft.cli.commands import check_config
+from redraft.cli.commands.processes import run as run_processes
+from redraft.config.options import BY_NAME
+from redraft.config.scalar_types import Secret
+from redraft.config.settings import Settings, help_text
+from redraft.server.app import App
+from redraft.server.system.logs import start_logging
+
+_HEAD = """\
+usage: redraft server [CONFIG-FILE | -] [--OPTION VALUE ...] [--check-config | --print-config]
+
+Runs a node: by default a durable one on 127.0.0.1:6379. The options are those of the configuration file and take
+precedence over it; conf/redraft.conf explains them all.
+
+  --check-config                        say whether a node could start with these options, and do not start it
+  --print-config                        print all options as a configuration file, including passwords
+"""
+_EXAMPLES = """
+for example:
+  redraft server --port 7001 --dir data --requirepass secret
+  redraft server /etc/redraft.conf --check-config
+"""
+CHECK, PRINT = "--check-config", "--print-config"
+
+
+def run(words: list[str]) -> int:
+    """Run a node until it is told to stop; the exit status."""
+    if _wants_help(words):
+        print(_HEAD + help_text() + _EXAMPLES, end="")
+        return 0
+    settings = Settings.from_command_line([word for word in words if word not in (CHECK, PRINT)])
+    if PRINT in words:
+        print(settings.text(), end="")
+    if CHECK in words:
+        check_config.report(settings)
+    if PRINT in words or CHECK in words:
+        return 0
+    check_config.validate(settings)
+    if settings.processes != 1:
+        return run_processes(settings)
+    with start_logging(settings):
+        return App(settings).run()
+
+
+def _wants_help(words: list[str]) -> bool:
+    """Whether there is a help flag that is not the value of a password option."""
+    secrets = {f"--{name}" for name, option in BY_NAME.items() if isinstance(option.kind, Secret)}
+    return any(
+        word == "--help" or (word == "-h" and previous not in secrets)
+        for previous, word in zip(["", *words], words, strict=False)
+    )

@@ -1,0 +1,281 @@
+"""`redraft move`, `moves`, `cancel`, and the slots' part of `redraft rebalance`.
+
+The cluster carries out a move by itself: it goes on when the command that asked for it is interrupted. Running the same
+command again shows its progress.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Any
+
+from redraft.cli.common.client import NO_ANSWER, Asked, RefusedError, maps, pairs
+from redraft.cli.common.progress import ProgressLine, bar
+from redraft.cli.common.slot_weights import NEAR_LOAD, Reach, load_by_slot, told_by_slot
+from redraft.cluster.descriptions import slots_in_words
+from redraft.cluster.even_slots import SlotPlan, plan
+from redraft.cluster.slot_moves import HAVE_BEGUN, IS_DIVIDED
+from redraft.errors import UserError
+from redraft.ids import GroupId
+from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_of
+
+LOOK_SECONDS = 0.2
+OVER = ("done", "cancelled")
+MEASURES = ("keys", "bytes", "load", "slots")
+"""What `rebalance` can even out."""
+NO_LEADER = ("CLUSTERDOWN", "UNKNOWN")
+"""The error codes of a cluster that has no leader for the moment."""
+CROSSSLOT_WARNING = (
+    "redraft: warning: after a split, transactions, scripts and multi-key commands such as RENAME, LMOVE or BLPOP get"
+    " CROSSSLOT if their keys are in different shards; give keys that are used together one hash tag"
+)
+
+
+def moves(node: Asked) -> list[dict[str, Any]]:
+    """The moves that are under way, and the last ones that are over, as the cluster tells them."""
+    return sorted(maps(node("REDRAFT", "MOVES")), key=lambda each: int(each["id"]))
+
+
+def move(node: Asked, slots: str, shard: int, *, waits: bool) -> list[dict[str, Any]]:
+    """Move slots to a shard, and return the moves: none if the shard owns the slots already. Raises UserError."""
+    numbers = node("REDRAFT", "MOVE", slots, str(shard))
+    if waits:
+        return all_done(wait(node, numbers))
+    while True:  # the leader of a source may hear of its move later than the node that was asked
+        under_way = {*pairs(node("REDRAFT", "TABLE"))["moves"]}.intersection(numbers)
+        found = [each for each in moves(node) if each["id"] in numbers]
+        if under_way <= {each["id"] for each in found}:
+            return found
+        time.sleep(LOOK_SECONDS)
+
+
+def split(node: Asked, shard: int, *how: str) -> list[dict[str, Any]]:
+    """Give slots of a shard to others; the moves that bring them there: none if it is divided so already. Raises
+    UserError."""
+    print(CROSSSLOT_WARNING, file=sys.stderr)
+    last = pairs(node("REDRAFT", "TABLE")).get("last-move")
+    after = () if last is None else ("AFTER", str(last))  # an older version may divide it twice if a node is lost
+    words = ("REDRAFT", "SPLIT", str(shard), *how, *after)
+    try:
+        numbers = node(*words)
+    except RefusedError as error:
+        if IS_DIVIDED in str(error):
+            return []
+        if HAVE_BEGUN not in str(error):
+            raise
+        numbers = node(*words)  # the node has heard of the newer moves by now, and knows whether they are this split's
+    return all_done(wait(node, numbers))
+
+
+def cancel(node: Asked, numbers: Collection[int] | None) -> list[dict[str, Any]]:
+    """End moves without moving anything, and return them; None stands for all that are under way. Raises UserError if
+    it was too late for one: the others are cancelled all the same."""
+    numbers = sorted({*(pairs(node("REDRAFT", "TABLE"))["moves"] if numbers is None else numbers)})
+    known: dict[int, dict[str, Any]] = {}
+    with suppress(RefusedError):  # a shard may have no leader
+        known = {each["id"]: each for each in moves(node) if each["id"] in numbers}
+    for number in reversed(numbers):  # else the end of one would give the next one its turn
+        try:
+            node("REDRAFT", "CANCEL", str(number))
+        except RefusedError as error:
+            if "is over" not in str(error):
+                raise
+    known |= {each["id"]: each for each in wait(node, numbers)}
+    over = _as_ended(node, [known[number] for number in sorted(known)])
+    lines = [f"move {number} is over, and nobody knows how" for number in numbers if number not in known]
+    is_late = any(each["state"] == "done" for each in over)
+    if is_late or lines:
+        text = "\n".join(f"redraft: {line}" for line in (*map(cancel_in_words, over), *lines))
+        raise UserError(text, exit_code=4 if is_late else 5)
+    return over
+
+
+def _as_ended(node: Asked, over: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Moves that are over, each with its outcome. The cluster remembers only the last few, so the end of one among
+    dozens may not have been seen: then the owner of its slots tells. Raises UserError."""
+    shards = maps(pairs(node("REDRAFT", "TABLE"))["shards"])
+    owned = {each["id"]: bits_of(read_ranges(each["slots"])) for each in shards}
+
+    def outcome(each: dict[str, Any]) -> str:
+        return "cancelled" if bits_of(read_ranges([each["slots"].encode()])) & owned[each["from"]] else "done"
+
+    return [each if each["state"] in OVER else each | {"state": outcome(each)} for each in over]
+
+
+def cancel_in_words(each: dict[str, Any]) -> str:
+    """What became of a move that was to be cancelled."""
+    if each["state"] == "cancelled":
+        return f"move {each['id']} was cancelled: the slots {each['slots']} are where they were"
+    return f"it is too late for move {each['id']}: shard {each['to']} has the slots {each['slots']}"
+
+
+def all_done(over: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the finished moves `over` as they are. Raises UserError if one was cancelled."""
+    for each in over:
+        if each["state"] == "cancelled":
+            raise UserError(f"redraft: {cancel_in_words(each)}", exit_code=4)
+    return over
+
+
+def wait(node: Asked, numbers: Collection[int]) -> list[dict[str, Any]]:
+    """Wait until moves are over, and show meanwhile how far they are; return each with its outcome. Raises
+    UserError."""
+    line = ProgressLine()
+    known: dict[int, dict[str, Any]] = {}
+    try:
+        while numbers:
+            try:
+                under_way = {*pairs(node("REDRAFT", "TABLE"))["moves"]}
+                found = {each["id"]: each for each in moves(node)}
+            except RefusedError as error:
+                if not any(word in str(error) for word in NO_LEADER):
+                    raise
+            else:
+                known |= {number: each for number, each in found.items() if number in numbers}
+                left = [each for each in known.values() if each["state"] not in OVER and each["id"] in found]
+                line.show("; ".join(map(in_a_line, left)))
+                if not left and under_way.isdisjoint(numbers):
+                    break
+            time.sleep(LOOK_SECONDS)
+    except KeyboardInterrupt:
+        line.clear()
+        if going := {*numbers} - {number for number, each in known.items() if each["state"] in OVER}:
+            print(f"redraft: {_named(going)} on; redraft cancel MOVE... or --all ends moves", file=sys.stderr)
+        raise
+    except UserError as error:
+        if error.exit_code != NO_ANSWER:
+            raise
+        raise UserError(f"{error}; {_named(numbers)} on: redraft moves tells how far", exit_code=NO_ANSWER) from error
+    finally:
+        line.clear()
+    over = [known[number] for number in sorted(known)]
+    return over if all(each["state"] in OVER for each in over) else _as_ended(node, over)
+
+
+def _named(numbers: Collection[int]) -> str:
+    """Name moves as the subject of a sentence."""
+    listed = ", ".join(str(first) if first == last else f"{first}-{last}" for first, last in ranges_of(numbers))
+    return f"move {listed} goes" if len(numbers) == 1 else f"moves {listed} go"
+
+
+def in_a_line(each: dict[str, Any]) -> str:
+    """How far a move is, for people."""
+    left = seconds_left(each)
+    time_left = "" if left is None else f", about {left:.0f} s left"
+    if each["state"] == "is stuck":
+        return f"move {each['id']} {bar(each['percent'])} is stuck: {each['problem']}"
+    return (
+        f"move {each['id']} {bar(each['percent'])} {each['percent']} %, {size(each['bytes'])}, {rate(each)}{time_left}"
+    )
+
+
+def ended_in_words(each: dict[str, Any]) -> str:
+    """What a move that is done has moved."""
+    figures = f"{each['keys']} keys, {size(each['bytes'])} in {each['milliseconds'] / 1000:.1f} s"
+    pause = f"commands for them waited {each['pause-us'] / 1000:.1f} ms"
+    return f"slots {each['slots']}: from shard {each['from']} to {each['to']}, {figures}; {pause}"
+
+
+def seconds_left(each: dict[str, Any]) -> float | None:
+    """How long a move will take, if it goes on as it did; None where that is not known."""
+    if each["state"] != "copies" or not each["percent"]:
+        return None
+    return float(each["milliseconds"] / 1000 * (100 - each["percent"]) / each["percent"])
+
+
+def rate(each: dict[str, Any]) -> str:
+    """Bytes a second."""
+    return f"{size(each['bytes'] * 1000 // max(1, each['milliseconds']))}/s"
+
+
+def size(count: int) -> str:
+    """Bytes for people.
+
+    >>> size(999), size(2_340_000)
+    ('999 B', '2.3 MB')
+    """
+    for unit, name in ((10**9, "GB"), (10**6, "MB"), (10**3, "kB")):
+        if count >= unit:
+            return f"{count / unit:.1f} {name}"
+    return f"{count} B"
+
+
+def for_people(found: list[dict[str, Any]], *, with_bars: bool = False) -> list[dict[str, Any]]:
+    """Moves as rows of a table. The gap is how many keys have changed since they were copied."""
+    return [
+        {
+            **{name: each[name] for name in ("id", "slots", "from", "to", "state")},
+            "done": (f"{bar(each['percent'])} " if with_bars else "") + f"{each['percent']} %",
+            "keys": each["keys"],
+            "size": size(each["bytes"]),
+            "rate": rate(each) if each["bytes"] else "",
+            "gap": each.get("gap") or "",
+            "left": "" if (left := seconds_left(each)) is None else f"{left:.0f} s",
+            "pause": f"{each['pause-us'] / 1000:.1f} ms" if each["pause-us"] else "",
+            "attempts": each["attempts"],
+            "problem": each["problem"],
+        }
+        for each in found
+    ]
+
+
+# Rebalancing.
+
+
+def plan_slots(node: Asked, by: str, reach: Reach) -> list[SlotPlan]:
+    """What is to be moved so that all shards have about as much of one of `MEASURES`. What is on its way already counts
+    as if it were there. Raises UserError."""
+    table = pairs(node("REDRAFT", "TABLE"))
+    owned = {GroupId(each["id"]): read_ranges(each["slots"]) for each in maps(table["shards"])}
+    for each in moves(node) if table["moves"] else ():
+        if each["state"] not in (*OVER, "is cancelled"):
+            moved = in_ranges(read_ranges([each["slots"].encode()]))
+            owned[each["from"]] = ranges_of(in_ranges(owned.get(each["from"], ())) - moved)
+            owned[each["to"]] = ranges_of(in_ranges(owned.get(each["to"], ())) | moved)
+    owned = {group: slots for group, slots in owned.items() if slots}  # a shard that is merged into another has none
+    if len(owned) == 1:
+        return []
+    if by == "slots":
+        return plan(owned, {}, by_slots=True)
+    if by == "load":
+        weights = load_by_slot(node, reach)
+        return plan(owned, told_by_slot(node, "SLOT-KEYS"), weights=weights, within=NEAR_LOAD)
+    return plan(
+        owned, told_by_slot(node, "SLOT-KEYS"), weights=told_by_slot(node, "SLOT-BYTES") if by == "bytes" else None
+    )
+
+
+def read_ranges(words: list[bytes]) -> SlotRanges:
+    """Slots as nodes write them: `0-4095`, `7,9-11`."""
+    parts = [part.partition(b"-") for word in words for part in word.split(b",") if part]
+    return ranges_of(slot for first, _, last in parts for slot in range(int(first), int(last or first) + 1))
+
+
+def rebalance_slots(node: Asked, by: str, reach: Reach, *, dry_run: bool) -> list[dict[str, Any]]:
+    """Move slots until all shards have about as much of one of `MEASURES`. The planned steps are printed first, and
+    returned. Moves that are under way are waited for first: they may be those of a rebalance that was interrupted, and
+    their slots cannot go elsewhere before they have arrived. Raises UserError."""
+    if not dry_run and (under_way := pairs(node("REDRAFT", "TABLE"))["moves"]):
+        print(f"{_named(under_way)} on: the slots are evened out after that", file=sys.stderr)
+        wait(node, under_way)
+    steps: list[dict[str, Any]] = [
+        {"slots": slots_in_words(step.slots), "from": step.source, "to": step.to, "keys": step.keys}
+        for step in plan_slots(node, by, reach)
+    ]
+    if dry_run:
+        return steps
+    numbers: set[int] = set()
+    for step in steps:
+        print(step_in_words(step), file=sys.stderr)
+    for step in steps:
+        numbers |= {*node("REDRAFT", "MOVE", step["slots"], str(step["to"]))}
+    all_done(wait(node, numbers))
+    return steps
+
+
+def step_in_words(step: dict[str, Any]) -> str:
+    """Describe one step of `rebalance_slots` for people."""
+    return f"slots {step['slots']}: from shard {step['from']} to {step['to']}, {step['keys']} keys"

@@ -1,0 +1,82 @@
+"""`redraft top`: a cluster as it is now, again and again: its nodes, what they do, and who leads which shards.
+
+If the output is no terminal, it is printed once. Exit status: as that of `redraft health`.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from redraft.cli.commands.slots import size
+from redraft.cli.common.argument_types import duration
+from redraft.cli.common.client import Reacher, add_node_options, tls_of
+from redraft.cli.common.health_check import MOST_ASKED_AT_ONCE, STATUSES, Survey, survey
+from redraft.cli.common.parser import Parser
+from redraft.cli.common.tables import lines_of
+from redraft.cli.common.versions import read_shards
+from redraft.errors import UserError
+
+INTERVAL_SECONDS = 2.0
+CLEAR = "\x1b[H\x1b[J"
+"""The escape sequence that clears a terminal."""
+
+
+def run(words: list[str]) -> int:
+    """Run `redraft top`; the exit status. Raises UserError."""
+    parser = Parser(
+        prog="redraft top",
+        description="A cluster as it is now: nodes, shards, commands a second. Ctrl-C ends it.",
+        examples=("redraft top -a localhost:7001",),
+    )
+    parser.add_argument("--every", type=duration, metavar="SECONDS", help=f"(default {INTERVAL_SECONDS})")
+    add_node_options(parser)
+    options = parser.parse_args(words)
+    if options.every and not sys.stdout.isatty():
+        print("redraft: --every needs a terminal; printing one sample", file=sys.stderr)
+    reach = Reacher(options.node_address, options.password, tls_of(parser, options))
+    while True:
+        found, lines = _look(reach)
+        if not sys.stdout.isatty():
+            print("\n".join(lines))
+            return STATUSES[found.state]
+        print(CLEAR + "\n".join(lines), flush=True)
+        time.sleep(options.every or INTERVAL_SECONDS)
+
+
+def _look(reach: Reacher) -> tuple[Survey, list[str]]:
+    """A cluster at one moment, and how it is shown. Raises UserError."""
+    with reach() as node:
+        found = survey(node, reach)
+        shards = read_shards(node) or [{"leader-id": found.here["leader-id"]}]
+    leads = Counter(shard["leader-id"] for shard in shards)
+
+    def row(member: dict[str, Any]) -> dict[str, Any]:
+        info = _info(reach, member["address"]) if member["answers"] else {}
+        return {
+            "node": member["id"],
+            "address": member["address"],
+            "role": member["role"],
+            "leads": f"{leads[member['id']]} of {len(shards)}",
+            "commands/s": info.get("instantaneous_ops_per_sec"),
+            "clients": info.get("connected_clients"),
+            "memory": size(int(info["used_memory"])) if info else None,
+            "behind": member["lag"],
+        }
+
+    with ThreadPoolExecutor(MOST_ASKED_AT_ONCE) as pool:
+        rows = list(pool.map(row, found.nodes))
+    return found, [f"{time.strftime('%H:%M:%S')}  {found.in_a_line()}", "", *lines_of(rows)]
+
+
+def _info(reach: Reacher, address: str) -> dict[str, str]:
+    """What a node's INFO says; nothing if it does not answer."""
+    try:
+        with reach(address) as node:
+            lines = node("INFO", "clients", "memory", "stats").decode().splitlines()
+    except UserError:
+        return {}
+    return dict(line.split(":", 1) for line in lines if ":" in line)

@@ -1,0 +1,1 @@
+"""Argument parsing, connections and output shared by the subcommands."""

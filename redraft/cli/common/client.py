@@ -1,0 +1,405 @@
+"""Nodes as the command line talks to them: one command, one reply.
+
+Given the addresses of several nodes, the client uses the first that answers, and names the dead ones before it on
+standard error.
+"""
+
+from __future__ import annotations
+
+import argparse
+import getpass
+import os
+import select
+import socket
+import ssl
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from typing import Any, NamedTuple, Protocol
+
+from redraft.common.addresses import is_url, parse_endpoints, split_address, with_port
+from redraft.errors import UserError
+from redraft.resp.client import NOTHING, BadReplyError, ErrorReply, ReplyReader
+from redraft.shard.entry import pack
+
+TIMEOUT_SECONDS = 30.0
+LOOK_SECONDS = 2.0
+"""How long to wait for a node that may be dead, if there are others to ask."""
+MEANWHILE_SECONDS = 0.2
+"""The interval at which `meanwhile` is called while a reply is awaited."""
+MOST_LOST = 3
+"""When this many nodes were lost during one command, it is sent to no other: the command may be the cause."""
+PASSWORD_VARIABLE = "REDISCLI_AUTH"
+"""The same variable as redis-cli's. Other users of the machine can see arguments, but not the environment."""
+PASSWORD_HINT = f"unlike in redis-cli, -a names a node; for a password, set {PASSWORD_VARIABLE} or use --password"
+
+
+NO_ANSWER = 3
+"""The exit status where no node answers."""
+
+
+class RefusedError(UserError):
+    """The node has answered with an error."""
+
+
+class MismatchError(UserError):
+    """Something is there, but no talk with it is possible: a certificate is refused, or it speaks another protocol. To
+    wait does not help."""
+
+
+class UnresolvedError(UserError):
+    """None of the host names that were tried can be resolved."""
+
+
+@contextmanager
+def hide_unresolved() -> Iterator[None]:
+    """Keep an unresolvable value of -a out of the error message, since redis-cli users put their password there."""
+    try:
+        yield
+    except UnresolvedError as error:
+        raise UserError(
+            f"redraft: no node answers: the host name cannot be resolved ({PASSWORD_HINT})", exit_code=error.exit_code
+        ) from None
+
+
+def _no_answer(text: str, cause: Exception) -> UserError:
+    """The error for a connection that has failed."""
+    if isinstance(cause, socket.gaierror):
+        return UnresolvedError(text, exit_code=NO_ANSWER)
+    is_broken_off = isinstance(cause, ssl.SSLEOFError | ssl.SSLZeroReturnError | ssl.SSLSyscallError)
+    is_mismatch = isinstance(cause, ssl.SSLError | BadReplyError) and not is_broken_off
+    return (MismatchError if is_mismatch else UserError)(text, exit_code=NO_ANSWER)
+
+
+class Encryption(Protocol):
+    """How to speak TLS."""
+
+    def context(self) -> ssl.SSLContext:
+        """Raises UserError."""
+
+
+class Tls(NamedTuple):
+    """TLS settings as paths of PEM files; an empty path means none."""
+
+    ca: str = ""
+    """The CAs to trust. The host name in the node's certificate is not checked then, as in redis-cli. If this is empty,
+    the system's CAs are trusted and the name is checked, since they sign for strangers, too."""
+    certificate: str = ""
+    key: str = ""
+
+    def context(self) -> ssl.SSLContext:
+        """Raises UserError."""
+        try:
+            context = context_for(self.ca or None)
+            context.check_hostname = not self.ca
+            if self.certificate:
+                context.load_cert_chain(self.certificate, self.key or None)
+        except OSError as error:
+            names = " ".join(filter(None, self))
+            raise UserError(
+                f"redraft: {names}: cannot be used for TLS: {error.strerror or error}", exit_code=2
+            ) from error
+        return context
+
+
+def context_for(ca: str | os.PathLike[str] | None) -> ssl.SSLContext:
+    """A client's TLS context that trusts the CAs in the file `ca`, or those of the system if it is None.
+
+    From 3.13 on Python checks more than OpenSSL does by itself. It refuses what `openssl req -x509` makes, which
+    Redis's clients take, and the CAs of many a Kubernetes. Raises OSError."""
+    context = ssl.create_default_context(cafile=ca)
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return context
+
+
+class NodeClient:
+    """A connection to a node; a context manager."""
+
+    def __init__(
+        self,
+        address: str,
+        password: str = "",
+        tls: Encryption | None = None,
+        timeout: float = TIMEOUT_SECONDS,
+        user: str = "",
+    ) -> None:
+        """Connect. Raises UserError."""
+        try:
+            host, port = split_address(address)
+        except ValueError as error:
+            raise UserError(f"redraft: {error}", exit_code=2) from None
+        self.address = address
+        """Where the node was reached."""
+        self._reader = ReplyReader()
+        context = None if tls is None else tls.context()
+        self._is_encrypted, self._is_answered = context is not None, False
+        try:
+            self._socket = socket.create_connection((host, port), timeout)
+            if context is not None:
+                self._socket = context.wrap_socket(self._socket, server_hostname=host)
+        except UnicodeError as error:
+            raise UnresolvedError(f"redraft: '{host}' is not a valid host name", exit_code=2) from error
+        except OSError as error:
+            raise _no_answer(f"redraft: no node answers at {address}: {error.strerror or error}", error) from error
+        self.password = password
+        """The password, which is the same at all nodes of the cluster."""
+        if password:
+            try:
+                self("AUTH", *([user] if user else []), password)
+            except RefusedError as error:
+                if "without any password configured" not in str(error):
+                    raise
+
+    def __call__(self, *words: str | bytes, meanwhile: Callable[[], None] | None = None) -> Any:
+        """Send a command and read its reply; call `meanwhile` now and then until it comes. Raises RefusedError,
+        UserError."""
+        self.send(
+            pack(tuple(word if isinstance(word, bytes) else word.encode(errors="surrogateescape") for word in words))
+        )
+        while meanwhile is not None and not select.select([self._socket], [], [], MEANWHILE_SECONDS)[0]:
+            meanwhile()
+        reply = self.read()
+        if isinstance(reply, ErrorReply):
+            raise RefusedError(f"redraft: {reply}", exit_code=4)
+        return reply
+
+    def send(self, data: bytes) -> None:
+        """Send commands whose replies are read later. Raises UserError."""
+        try:
+            self._socket.sendall(data)
+        except OSError as error:
+            raise self._silent(error) from error
+
+    def read(self) -> Any:
+        """The next reply; an error is one, too. Raises UserError."""
+        try:
+            while (reply := self._reader.next()) is NOTHING:
+                data = self._socket.recv(1 << 16)
+                if not data:
+                    hint = "" if self._is_answered or self._is_encrypted else "; if that is a tls-port, say --tls"
+                    raise UserError(f"redraft: {self.address} has closed the connection{hint}", exit_code=NO_ANSWER)
+                self._is_answered = True
+                self._reader.feed(data)
+        except (OSError, BadReplyError) as error:
+            raise self._silent(error) from error
+        return reply
+
+    def _silent(self, error: Exception) -> UserError:
+        return _no_answer(f"redraft: {self.address} does not answer: {error}", error)
+
+    def wait(self, seconds: float) -> None:
+        """Wait so long for each reply from now on."""
+        self._socket.settimeout(seconds)
+
+    def detach(self) -> socket.socket:
+        """Hand the socket over to a caller that pipelines commands."""
+        return self._socket
+
+    def __enter__(self) -> NodeClient:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Hang up."""
+        self._socket.close()
+
+
+class NodeAddresses(argparse.Action):
+    """Stores addresses or URLs as comma-separated HOST:PORT, which is safe to print. A URL's scheme and password go to
+    the options of `add_access_options`; an explicit --password takes precedence."""
+
+    def __call__(
+        self, parser: argparse.ArgumentParser, options: argparse.Namespace, values: Any, flag: str | None = None
+    ) -> None:
+        """Raises UserError."""
+        try:
+            self._store(options, [values] if isinstance(values, str) else values)
+        except ValueError as error:
+            if flag == "-a" and not any(map(is_url, values.split(","))):
+                raise UserError(
+                    f"redraft: the value of -a is not HOST:PORT or a redis:// URL ({PASSWORD_HINT})", exit_code=2
+                ) from None
+            raise UserError(f"redraft: {error}", exit_code=2) from None
+
+    def _store(self, options: argparse.Namespace, words: list[str]) -> None:
+        endpoints = [endpoint for word in words for endpoint in parse_endpoints(word)]
+        credentials = [endpoint.credentials() for endpoint in endpoints]
+        passwords = {password for _, password in credentials if password}
+        uses_tls = {endpoint.tls for endpoint in endpoints if endpoint.tls is not None}
+        if len(passwords) > 1 or len(uses_tls) > 1:
+            raise ValueError("the URLs of one cluster must have the same scheme and password")
+        if any(user not in ("", "default") for user, _ in credentials):
+            raise ValueError("a node has only the user 'default'; use redis://default:PASSWORD@HOST")
+        if any(endpoint.database for endpoint in endpoints):
+            raise ValueError("a node's address cannot select a database; remove the number from the end of the URL")
+        setattr(options, self.dest, ",".join(endpoint.address for endpoint in endpoints))
+        options.tls = options.tls or any(uses_tls)
+        options.password = options.password or next(iter(passwords), "")
+
+
+def add_node_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options that name the nodes to connect to, and those of `add_access_options`."""
+    parser.add_argument(
+        "--node-address", "-a", action=NodeAddresses, default="127.0.0.1", metavar="HOST[:PORT]",
+        help="any node, also as a redis:// or rediss:// URL; of a comma-separated list, the first that answers is used",
+    )  # fmt: skip
+    add_access_options(parser)
+
+
+def add_access_options(parser: argparse._ActionsContainer) -> None:
+    """Add the options for the password and for TLS."""
+    help_text = f"for AUTH; better in the environment, as {PASSWORD_VARIABLE}, or typed when asked"
+    parser.add_argument("--password", default="", help=help_text)
+    parser.add_argument("--tls", action="store_true", help="the address is that of a tls-port")
+    parser.add_argument("--cacert", default="", metavar="FILE", help="CAs to believe; those of the system by default")
+    parser.add_argument("--cert", default="", metavar="FILE", help="a certificate to show")
+    parser.add_argument("--key", default="", metavar="FILE", help="its private key")
+
+
+def tls_of(parser: argparse.ArgumentParser, options: argparse.Namespace) -> Tls | None:
+    """How to speak TLS, as the command line says; None where it is not spoken."""
+    if options.tls:
+        if options.key and not options.cert:
+            parser.error("--key needs --cert")
+        return Tls(options.cacert, options.cert, options.key)
+    if options.cacert or options.cert or options.key:
+        parser.error("--cacert, --cert and --key need --tls")
+    return None
+
+
+def _listed(addresses: str) -> list[str]:
+    return [with_port(address.strip()) for address in addresses.split(",")]
+
+
+def reach(addresses: str, password: str, tls: Encryption | None, told: set[str] | None = None) -> NodeClient:
+    """A connection to the first node that answers of `HOST[:PORT],HOST[:PORT] …`; those before it are named on standard
+    error, unless the same message is in `told` already. An empty password is taken from the environment, or asked for
+    at the terminal if the node wants one. Raises UserError."""
+    each = _listed(addresses)
+    password = password or os.environ.get(PASSWORD_VARIABLE, "")
+    dead = []
+    for address in each:
+        try:
+            node = NodeClient(address, password, tls, TIMEOUT_SECONDS if len(each) == 1 else LOOK_SECONDS)
+            try:
+                _greet(node)
+            except BaseException:
+                node.close()
+                raise
+        except RefusedError:
+            raise
+        except UserError as error:
+            if error.exit_code != NO_ANSWER or len(each) == 1:
+                raise
+            dead.append(error)
+            continue
+        told = set() if told is None else told
+        for text in map(str, dead):
+            if text not in told:
+                print(text, file=sys.stderr)
+        told |= {*map(str, dead)}
+        node.wait(TIMEOUT_SECONDS)
+        return node
+    kind = UnresolvedError if all(isinstance(error, UnresolvedError) for error in dead) else UserError
+    raise kind("\n".join(map(str, dead)), exit_code=NO_ANSWER)
+
+
+class Reacher:
+    """Makes connections to the nodes that the user has named. It asks for the password once, and reports each dead node
+    once. When none of the named nodes answers, it tries the other nodes of their cluster."""
+
+    def __init__(self, addresses: str, password: str, tls: Encryption | None) -> None:
+        self.addresses = addresses
+        self._password = password
+        self._tls = tls
+        self._told: set[str] = set()
+        self._others: list[str] = []
+        """All nodes of the cluster, as it was at the last connection."""
+
+    def __call__(self, address: str = "") -> NodeClient:
+        """A connection to the node of an address, or to one of those named. Raises UserError."""
+        named = _listed(self.addresses)
+        others = [each for each in self._others if each not in named]
+        with nullcontext() if address or self._others else hide_unresolved():
+            node = reach(address or ",".join(named + others), self._password, self._tls, self._told)
+        self._password = node.password
+        if not address:
+            with suppress(RefusedError):
+                nodes = maps(pairs(node("REDRAFT", "TABLE"))["nodes"])
+                self._others = [each["address"] for each in nodes if each["address"]]
+        return node
+
+
+class Asked(Protocol):
+    """A node or a cluster that answers commands."""
+
+    def __call__(self, *words: str | bytes, meanwhile: Callable[[], None] | None = None) -> Any:
+        """Send a command, and return its reply. Raises RefusedError, UserError."""
+
+
+class AnyNode:
+    """A cluster, by whichever of its nodes answers; a context manager. Where a node is lost before it has answered, the
+    command is sent to the next one: so this is only for commands that do no harm when they are executed twice."""
+
+    def __init__(self, reach: Reacher) -> None:
+        """Connect. Raises UserError."""
+        self._reach = reach
+        self._node = reach()
+        self.asked_again = False
+        """Whether a command was sent again, after the loss of a node that may have executed it."""
+
+    def __call__(self, *words: str | bytes, meanwhile: Callable[[], None] | None = None) -> Any:
+        """Send a command to any node that answers, and return the reply. Raises RefusedError, UserError."""
+        lost = 0
+        while True:
+            try:
+                return self._node(*words, meanwhile=meanwhile)
+            except UserError as error:
+                lost += 1
+                if error.exit_code != NO_ANSWER or lost == MOST_LOST:
+                    raise
+                print(f"{error}: another node is asked", file=sys.stderr)
+            self.asked_again = True
+            self._node.close()
+            self._node = self._reach()
+
+    def __enter__(self) -> AnyNode:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._node.close()
+
+
+def _greet(node: NodeClient) -> None:
+    """Check that a node answers, log in if it wants a password, and ask it to proxy commands instead of redirecting
+    them."""
+    try:
+        node("PING")
+    except RefusedError as error:
+        if "NOAUTH" in str(error):  # else it is there, and says why it does not serve
+            _give_password(node, error)
+    with suppress(RefusedError):  # by a Redis, or an older version
+        node("CLIENT", "REDIRECT", "PROXY")
+
+
+def _give_password(node: NodeClient, error: RefusedError) -> None:
+    try:
+        node.password = getpass.getpass("Password: ") if sys.stdin.isatty() else ""
+    except EOFError:
+        node.password = ""
+    if not node.password:
+        raise RefusedError(f"{error} Set {PASSWORD_VARIABLE}, or say --password", exit_code=4) from error
+    node("AUTH", node.password)
+
+
+def pairs(flat: list[Any]) -> dict[str, Any]:
+    """A map as RESP2 sends it."""
+    values = [value.decode() if isinstance(value, bytes) else value for value in flat[1::2]]
+    return dict(zip([key.decode() for key in flat[::2]], values, strict=True))
+
+
+def maps(flat: list[Any]) -> list[dict[str, Any]]:
+    """Several maps."""
+    return [pairs(each) for each in flat]

@@ -1,0 +1,95 @@
+"""Let the command line work with nodes of older releases.
+
+The first release has one shard, and lacks REDRAFT VIEW, SHARDS, EXPORT and several reply fields. The readers here
+return today's shape for every release. Where that is impossible, the error names the nodes to upgrade.
+"""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from typing import Any
+
+from redraft.cli.common.client import Asked, RefusedError, maps, pairs
+from redraft.errors import UserError
+from redraft.levels import NEWEST, USAGE_HISTORY
+
+Row = dict[str, Any]
+
+
+def is_unsupported(error: UserError) -> bool:
+    """Whether a command was refused because a node is too old for it."""
+    return "unknown subcommand" in str(error) or "needs feature level" in str(error)
+
+
+def read_table(node: Asked, version: int | None = None) -> Row:
+    """The config table, by default the newest that the node has. Raises UserError."""
+    table = pairs(node("REDRAFT", "TABLE", *([] if version is None else [str(version)])))
+    table["nodes"] = maps(table["nodes"])
+    table["shards"] = maps(table["shards"])
+    table.setdefault("moves", [])
+    table.setdefault("last-move", 0)
+    for shard in table["shards"]:
+        shard["slots"] = [slots.decode() for slots in shard["slots"]]
+        shard.setdefault("leaving", [])
+        shard.setdefault("left", [])
+    return table
+
+
+def read_shards(node: Asked) -> list[Row]:
+    """REDRAFT SHARDS; empty if the node predates sharding. Raises UserError."""
+    return _read_if_supported(node, "SHARDS") or []
+
+
+def read_view(node: Asked, status: Row) -> list[Row]:
+    """The members as the node knows them, given its REDRAFT STATUS. Needs no leader. Raises UserError."""
+    view = _read_if_supported(node, "VIEW")
+    if view is not None:
+        return view
+    # A follower would forward MEMBERS, and block if its leader is down.
+    if status["leader-id"] == status["node-id"]:
+        with suppress(RefusedError):  # it has just lost leadership
+            members = maps(node("REDRAFT", "MEMBERS"))
+            return [{**member, "forgetful": 0} for member in members]
+    leader = status["leader-id"] if status["leader-id"] != status["node-id"] else None
+    return [
+        {
+            "id": each["id"], "address": each["address"], "role": "leader" if each["id"] == leader else "voter",
+            "match-index": None, "lag": None, "state": "", "reachable": None, "snapshot": "", "forgetful": 0,
+        }
+        for each in read_table(node)["nodes"]
+    ]  # fmt: skip
+
+
+def require_sharding(node: Asked, subcommand: str) -> None:
+    """Raise UserError if the node predates sharding."""
+    if "moves" not in pairs(node("REDRAFT", "TABLE")):
+        number = pairs(node("REDRAFT", "STATUS"))["node-id"]
+        raise upgrade_needed(node, f"redraft: the version of node {number} does not support {subcommand}")
+
+
+def upgrade_needed(node: Asked, problem: str) -> UserError:
+    """An error that states `problem` and names the nodes that run an older version."""
+    nodes = read_table(node)["nodes"]
+    older = ", ".join(f"node {each['id']} at {each['address']}" for each in nodes if each["level"] < NEWEST)
+    return UserError(f"{problem}; upgrade {older}" if older else problem, exit_code=4)
+
+
+def warn_of_eviction(node: Asked) -> None:
+    """Warn before migrating slots of a cache if older nodes, which count migrating keys twice, could evict keys."""
+    with suppress(RefusedError):  # The migration itself reports a node that refuses commands.
+        if all(each["level"] >= USAGE_HISTORY for each in read_table(node)["nodes"]):
+            return
+        config = pairs(node("CONFIG", "GET", "maxmemory*"))
+        if config["maxmemory"] != "0" and config["maxmemory-policy"] != "noeviction":
+            problem = "redraft: warning: older versions count migrating keys twice and may evict keys"
+            print(upgrade_needed(node, problem), file=sys.stderr)
+
+
+def _read_if_supported(node: Asked, subcommand: str) -> list[Row] | None:
+    try:
+        return maps(node("REDRAFT", subcommand))
+    except RefusedError as error:
+        if not is_unsupported(error):
+            raise
+        return None

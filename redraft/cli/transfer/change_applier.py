@@ -1,0 +1,294 @@
+"""Changes of a Redis, done here in their order: those of an append-only file, and those that come while it goes on.
+
+Each shard has a connection of its own (`change_lane`). A change whose keys lie in several shards is done by each of
+them for itself, and so at several moments; a single command that needs keys of several shards (RENAME, SUNIONSTORE)
+is rewritten by `cross_shard`. Commands that redraft does not know are named in the report.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Collection, Sequence
+from functools import partial
+from hashlib import sha256
+
+from redraft.cli.common.client import Reacher, RefusedError
+from redraft.cli.transfer.command_keys import Command, database_positions
+from redraft.cli.transfer.command_stream import Change
+from redraft.cli.transfer.cross_shard import CrossShard
+from redraft.cli.transfer.deadlines import Deadlines
+from redraft.cli.transfer.early_expiry import ExpiryWatch
+from redraft.cli.transfer.replay_pipeline import ChangeLane
+from redraft.cli.transfer.resume_offset import PARTIAL
+from redraft.cli.transfer.selection import Selection
+from redraft.cli.transfer.shards import Shards, see_database
+from redraft.cli.transfer.translation import FIELD_EXPIRY, translate_change
+from redraft.commands.table import TABLE
+from redraft.errors import CommandError
+from redraft.resp.quoting import quoted
+
+NAMED = 10
+"""How many failed commands are quoted in the report."""
+SHOWN_WORDS = 3
+
+FIELD_TTLS = "hash fields cannot have TTLs; --drop-field-ttls imports them without"
+KEYLESS_UNSUPPORTED = (b"CLUSTER", b"SFLUSH", b"TRIMSLOTS", b"FUNCTION")
+MULTI_KEY_UNSUPPORTED = (b"JSON.MSET", b"TS.MADD")
+"""Every third argument of these is a key. Other unsupported commands write to their first argument."""
+KEY_BY_KEY = {b"DEL": 1, b"UNLINK": 1, b"MSET": 2}
+"""Commands that can be split into one command for each key, and how many arguments belong to a key."""
+
+
+def marker_name(what: bytes) -> bytes:
+    """The name of an import's markers. `what` identifies the import: its source and its selection."""
+    return b"redraft:import:" + sha256(what).hexdigest()[:16].encode()
+
+
+class Changing:
+    """Does changes at a target."""
+
+    def __init__(
+        self,
+        reach: Reacher,
+        shards: Shards,
+        selection: Selection,
+        tell: Callable[[str], None],
+        name: bytes = b"",
+        done: Sequence[int] = (),
+        *,
+        deadlines: Deadlines | None = None,
+        protected: Collection[int] = (),
+        watch: ExpiryWatch | None = None,
+    ) -> None:
+        """`name` is that of the markers, by default a random one. `done` has, for each shard, the offset up to which an
+        earlier attempt has executed the changes. `protected` are the target's databases that have keys from
+        elsewhere, and must not be flushed or swapped. Raises UserError."""
+        self._deadlines = deadlines
+        self._protected = protected
+        self._watch = watch
+        self._cross_shard = CrossShard(reach, watch)
+        self._reach = reach
+        self._shards = shards
+        self._selection = selection
+        self._matches = selection.matches
+        self._takes_all = selection.is_whole and shards.count == 1
+        self.databases: set[int] = set()
+        """The target's databases that commands have used; it is known to have them."""
+        name = name or marker_name(secrets.token_bytes())
+        self._done = done or [-1] * shards.count
+        self._place = b""
+        """Where the last change ends."""
+        self._lanes = [
+            ChangeLane(partial(shards.connect, index), shards.key_in(index, name), self._on_refused, tell, watch)
+            for index in range(shards.count)
+        ]
+        self.commands = 0
+        """How many commands were executed or attempted."""
+        self.split = 0
+        """Changes that were done by several shards."""
+        self.undone = 0
+        self.errors: list[str] = []
+        """The errors of the first commands that failed."""
+
+    def do(self, change: Change, place: bytes = b"") -> None:
+        """Do a change, some time before `finish` returns; `place` is its end in the source, encoded for the markers.
+        Raises UserError."""
+        found: dict[int, list[Command]] = {}
+        concerns_all = is_partial = False
+        for database, argv in translate_change(change):
+            here = self._selection.database(database)
+            name = argv[0].upper()
+            if self._deadlines is not None:
+                self._deadlines.postpone_command(argv)
+            if here is not None and here not in self.databases:
+                self._see_that_there_is(here)
+            try:
+                declared = TABLE.lookup(argv)
+                positions = declared.key_positions(argv)
+            except CommandError as error:
+                if here is not None:
+                    self._on_unsupported(argv, error.text)
+                continue
+            if not positions and self._affects_protected(argv, here):
+                self._on_refused(argv, "it would affect keys that the target had before the import")
+                continue
+            if not self._map_databases(argv, here):
+                continue
+            if self._takes_all:
+                for word in argv[1:] if name == b"SWAPDB" else ():
+                    if word.isdigit():
+                        self._see_that_there_is(int(word))
+                found.setdefault(0, []).append((database, argv))
+            elif not positions:
+                self._hand_over(found, change.end)
+                if change.end > max(self._done):  # else an earlier attempt did it, before any shard went on
+                    self._do_everywhere(database, argv)
+                concerns_all = True
+            elif here is not None:
+                for part in self._parts(argv, positions):
+                    keys = [part[at] for at in (positions if part is argv else [1])]
+                    shards = self._shards_of(part, keys)
+                    if len(shards) == 1:
+                        found.setdefault(shards.pop(), []).append((here, part))
+                    elif shards and change.end > max(self._done):
+                        is_partial = True
+                        self._place = place and b"%b %b" % (place, PARTIAL)
+                        self._hand_over(found, change.end)
+                        self._do_across_shards(found, here, part)
+        if not is_partial:
+            self._place = place
+        self._hand_over(found, change.end)
+        self._place = place
+        if concerns_all and place:
+            self.note(place, change.end)
+        elif is_partial and place:
+            self._complete_cross_shard_change()
+
+    def _complete_cross_shard_change(self) -> None:
+        """Make the import resumable again. Once any marker is past the change, all shards have applied it."""
+        self.finish()
+        for lane in self._lanes:
+            if lane.is_partial:
+                lane.note(self._place)
+
+    def _do_across_shards(self, found: dict[int, list[Command]], database: int, argv: list[bytes]) -> None:
+        self.finish()
+        try:
+            for number, effect in self._cross_shard.effects(database, argv):
+                found.setdefault(self._shards.index_of(effect[1]), []).append((number, effect))
+        except CommandError as error:
+            self._on_refused(argv, error.text)
+        except RefusedError as error:
+            self._on_refused(argv, str(error).removeprefix("redraft: "))
+
+    def track_deadlines(self, database: int, deadlines: dict[bytes, int]) -> None:
+        """Watch keys that are about to get real deadlines. The markers record the earliest first. Raises UserError."""
+        assert self._watch is not None
+        self.finish()
+        earliest_ms = self._watch.earliest_ms
+        for key, deadline_ms in deadlines.items():
+            self._watch.track(database, key, deadline_ms)
+        if self._watch.earliest_ms < earliest_ms:
+            for lane in self._lanes:
+                lane.refresh_marker()
+
+    def _on_unsupported(self, argv: list[bytes], text: str) -> None:
+        """Report a command that redraft lacks, unless the selection leaves out what it writes."""
+        name = argv[0].upper()
+        keys = argv[1::3] if name in MULTI_KEY_UNSUPPORTED else [] if name in KEYLESS_UNSUPPORTED else argv[1:2]
+        if keys and self._matches is not None and not any(map(self._matches, keys)):
+            return
+        if name != FIELD_EXPIRY:
+            self._on_refused(argv, text)
+        elif not self._selection.drops_field_ttls:
+            self._on_refused(argv, FIELD_TTLS)
+
+    def _affects_protected(self, argv: list[bytes], here: int | None) -> bool:
+        match argv[0].upper():
+            case b"FLUSHALL":
+                return any(database in self._protected for database in self._selection.places() or self._protected)
+            case b"FLUSHDB":
+                return here in self._protected
+            case b"SWAPDB":
+                return any(word.isdigit() and int(word) in self._protected for word in argv[1:])
+        return False
+
+    def _map_databases(self, argv: list[bytes], here: int | None) -> bool:
+        """Put the target's numbers in place of the databases that a command names; return whether it can be done.
+        `here` is the target's database for the command itself. Raises UserError."""
+        for at in database_positions(argv):
+            other = self._selection.database(int(argv[at]))
+            if (other is None) != (here is None):
+                self._on_refused(argv, "of its databases only one is brought")
+                return False
+            if other is not None:
+                argv[at] = b"%d" % other
+                if other not in self.databases:
+                    self._see_that_there_is(other)
+        return True
+
+    def _hand_over(self, found: dict[int, list[Command]], end: int) -> None:
+        """Have each shard do its commands of a change, unless it has done them before."""
+        self.split += len(found) > 1
+        for index, commands in found.items():
+            if end > self._done[index]:
+                self.commands += len(commands)
+                self._lanes[index].add(commands, self._place)
+        found.clear()
+
+    def note(self, place: bytes, offset: int) -> None:
+        """Wait until all is done up to `offset`, and set the markers to `place`, which encodes that offset. A shard
+        that came further in an earlier attempt keeps its marker. Raises UserError."""
+        self.finish()
+        for lane, done in zip(self._lanes, self._done, strict=True):
+            if offset >= done:
+                lane.note(place)
+
+    def _parts(self, argv: list[bytes], positions: list[int]) -> list[list[bytes]]:
+        """Split a command into one command per key, if these have the same effect."""
+        step = KEY_BY_KEY.get(argv[0].upper())
+        if step is None or len(positions) == 1:
+            return [argv]
+        name = b"SET" if step == 2 else argv[0]
+        return [[name, *argv[at : at + step]] for at in positions]
+
+    def _shards_of(self, argv: list[bytes], keys: list[bytes]) -> set[int]:
+        """The shards of a command's keys; none unless all keys are selected."""
+        if self._matches is not None and not all(map(self._matches, keys)):
+            if any(map(self._matches, keys)):
+                self._on_refused(argv, "of its keys only some are brought")
+            return set()
+        return {self._shards.index_of(key) for key in keys}
+
+    def _do_everywhere(self, database: int, argv: list[bytes]) -> None:
+        """Do a command that has no keys, once all is done that came before it."""
+        name = argv[0].upper()
+        here = self._selection.database(database)
+        calls: list[tuple[int, list[bytes]]] = []
+        if (name == b"FLUSHALL" and self._selection.is_whole) or name in (b"FUNCTION", b"SCRIPT"):
+            calls = [(0, argv)]
+        elif (
+            name in (b"FLUSHALL", b"FLUSHDB")
+            and self._matches is None
+            and (name == b"FLUSHALL" or not self._selection.merges_databases)
+        ):
+            places = self._selection.places() if name == b"FLUSHALL" else [here]
+            calls = [(place, [b"FLUSHDB"]) for place in places if place is not None]
+        elif name != b"FLUSHDB" or here is not None:
+            self._on_refused(argv, "it concerns more than what is brought, or several shards at once")
+        if calls:
+            self.finish()
+            with self._reach() as node:
+                for place, call in calls:
+                    try:
+                        node("SELECT", str(place))
+                        node(*call)
+                        if self._watch is not None:
+                            self._watch.record_keyless(place, call)
+                    except RefusedError as error:
+                        self._on_refused(argv, str(error).removeprefix("redraft: "))
+            self.commands += 1
+
+    def _see_that_there_is(self, database: int) -> None:
+        with self._reach() as node:
+            see_database(node, database)
+        self.databases.add(database)
+
+    def _on_refused(self, argv: list[bytes], text: str) -> None:
+        self.undone += 1
+        if len(self.errors) < NAMED:
+            shown = " ".join(map(quoted, argv[:SHOWN_WORDS])) + (" …" if len(argv) > SHOWN_WORDS else "")
+            self.errors.append(f"{shown}: {text}")
+
+    def finish(self) -> None:
+        """Wait until all is done. Raises UserError."""
+        for lane in self._lanes:
+            lane.send()
+        for lane in self._lanes:
+            lane.wait()
+
+    def close(self) -> None:
+        """Delete the markers, and close the connections."""
+        self._cross_shard.close()
+        for lane in self._lanes:
+            lane.close()

@@ -1,0 +1,60 @@
+"""What a Redis has saved: a file of RDB, or append-only files, of which the first may begin as one."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import chain
+from pathlib import Path
+
+from redraft.cli.transfer.aof import AppendOnlyFile, begins_with_rdb
+from redraft.cli.transfer.command_stream import Change
+from redraft.cli.transfer.rdb_source import Found, RdbSource
+from redraft.cli.transfer.selection import Selection
+from redraft.errors import UserError
+from redraft.rdb.file import Key, LargeKey, Library
+
+
+class Saved:
+    """The files, read through."""
+
+    def __init__(
+        self, files: list[Path], selection: Selection, progress: Callable[[float], None], *, keeps_expired: bool = False
+    ) -> None:
+        """`progress` is told which part of a file is done. `keeps_expired` is for a snapshot that a replication
+        stream follows. Raises UserError."""
+        self.found = Found()
+        self.logs: list[AppendOnlyFile] = []
+        self._rdb: RdbSource | None = None
+        for file in files:
+            begin = 0
+            if file == files[0] and begins_with_rdb(file):
+                self._rdb = RdbSource(file, selection)
+                self._rdb.keeps_expired = keeps_expired
+                self.found = self._rdb.look(progress)
+                begin = self.found.end
+            if begin < file.stat().st_size:
+                log = AppendOnlyFile(file, begin, is_last=file == files[-1])
+                log.look(progress)
+                self.logs.append(log)
+        self.commands = sum(log.commands for log in self.logs)
+        if self._rdb is None and self.logs and not self.commands:
+            raise UserError(f"redraft: {self.logs[0].path}: at byte 0: neither RDB data nor a complete command")
+        if self._rdb is not None and self.commands and self.found.over:
+            self._rdb.keeps_expired = True
+            self.found = self._rdb.look(progress)
+        there = {number for log in self.logs for number in log.databases}
+        here = {selection.database(number) for number in there}
+        self.databases = {*self.found.keys, *(number for number in here if number is not None)}
+        """The target's databases that receive something."""
+
+    def part(self) -> float:
+        """The fraction of the RDB file that has been read; 1 if there is none."""
+        return 1.0 if self._rdb is None else self._rdb.part
+
+    def records(self) -> Iterator[tuple[int, Key | LargeKey | Library]]:
+        """The keys and libraries of the RDB file, if there is one. Raises UserError."""
+        return iter(()) if self._rdb is None else self._rdb.records()
+
+    def changes(self) -> Iterator[Change]:
+        """The changes of the append-only files, which follow the RDB file. Raises UserError."""
+        return chain.from_iterable(log.changes() for log in self.logs)

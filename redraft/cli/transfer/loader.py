@@ -1,0 +1,148 @@
+"""Writing keys to a target: the checks before, the progress meanwhile, and the counts for the report."""
+
+from __future__ import annotations
+
+import argparse
+import time
+from collections.abc import Callable, Collection, Iterator
+
+from redraft.cli.common.client import NodeClient, Reacher, RefusedError
+from redraft.cli.common.progress import ProgressLine, bar
+from redraft.cli.transfer.key_writer import SAID_TWICE, KeyWriter
+from redraft.cli.transfer.pipeline import HOPELESS, Batch
+from redraft.cli.transfer.shards import Shards, see_database
+from redraft.cli.transfer.target import Target
+from redraft.errors import UserError
+from redraft.rdb.errors import PayloadError
+from redraft.rdb.file import Key, LargeKey, Library
+from redraft.resp.quoting import quoted
+
+REFUSE, REPLACE, KEEP = "refuse", "replace", "keep"
+"""What is done about keys that are there."""
+NOT_ALL = 4
+"""The exit status where the target did not take everything."""
+BUSY = "BUSYKEY"
+NAMED_ERRORS = 10
+"""How many errors are quoted in the report."""
+SHOW_SECONDS = 0.2
+
+
+class Loading:
+    """One import; it listens to its lanes."""
+
+    def __init__(
+        self, reach: Reacher, shards: Shards, existing: str, line: ProgressLine, total: int, part: Callable[[], float]
+    ) -> None:
+        """`total` is how many keys will come; `part` tells how much of the source was read. Raises UserError."""
+        self._line = line
+        self._total = total
+        self._part = part
+        self._began = self._shown_at = time.monotonic()
+        self.keys = 0
+        """How many keys have been written."""
+        self.kept = 0
+        """How many keys existed before and were kept."""
+        self.refused = 0
+        self.errors: list[str] = []
+        self._asked = reach()
+        self.target = Target(shards, self, self._say)
+        self._writer = KeyWriter(self.target, is_empty=existing == REFUSE, keeps=existing == KEEP, has=self._has)
+
+    def _say(self, sentence: str) -> None:
+        self._line.say(f"redraft: {sentence}")
+
+    def _has(self, database: int, key: bytes) -> bool:
+        self._asked("SELECT", str(database))
+        return bool(self._asked("EXISTS", key))
+
+    def load(self, records: Iterator[tuple[int, Key | LargeKey | Library]]) -> None:
+        """Write all that comes. Raises UserError."""
+        try:
+            for database, record in records:
+                if isinstance(record, Library):
+                    self._load_library(record)
+                    continue
+                try:
+                    self._writer.put(database, record)
+                except PayloadError as error:
+                    raise UserError(f"redraft: the key {quoted(record.name)} cannot be read: {error}") from error
+            self.target.finish()
+        except KeyboardInterrupt:
+            self._say(f"{self.keys:,} keys were brought: empty the target before you begin again")
+            raise
+        finally:
+            self.target.close()
+            self._asked.close()
+            self._line.clear()
+        self.kept += self._writer.kept
+
+    def _load_library(self, library: Library) -> None:
+        try:
+            self._asked("FUNCTION", "LOAD", "REPLACE", library.code)
+        except RefusedError as error:
+            self.refused += 1
+            self.errors.append(f"a library of functions: {str(error).removeprefix('redraft: ')}")
+
+    def on_done(self, batch: Batch) -> None:
+        """Commands were answered. Raises UserError if there is no use in going on."""
+        refused = set()
+        for name, text in batch.errors:
+            if text.startswith(HOPELESS):
+                raise UserError(f"redraft: the target takes no more after {self.keys} keys: {text}", exit_code=4)
+            if text.startswith(BUSY):
+                self.kept += 1
+                self.keys -= 1
+            elif not any(words in text for words in SAID_TWICE):
+                refused.add(name)
+                if len(self.errors) < NAMED_ERRORS:
+                    self.errors.append(f"{quoted(name)}: {text}")
+        self.refused += len(refused)
+        self.kept += batch.nothing
+        self.keys += batch.keys - batch.nothing - len(refused)
+        now = time.monotonic()
+        if now - self._shown_at >= SHOW_SECONDS:
+            self._shown_at = now
+            self._line.show(self._in_a_line(now))
+
+    @property
+    def seconds(self) -> float:
+        """How long it has taken."""
+        return time.monotonic() - self._began
+
+    def _in_a_line(self, now: float) -> str:
+        done, part, seconds = self.keys + self.kept + self.refused, self._part(), now - self._began
+        left = f", about {seconds * (1 - part) / part:.0f} s left" if 0 < part < 1 else ""
+        return (
+            f"{bar(int(100 * part))} {100 * part:.0f} %, {done:,} of {self._total:,} keys,"
+            f" {done / seconds:,.0f} keys/s{left}"
+        )
+
+
+def keys_in(node: NodeClient, database: int) -> int:
+    """How many keys a database has. Raises UserError where there is none of that number."""
+    see_database(node, database)
+    return int(node("DBSIZE"))
+
+
+def see_that_it_fits(reach: Reacher, existing: str, databases: Collection[int], *, can_keep: bool) -> None:
+    """Raises UserError if the target lacks one of the databases, or has keys in them while `existing` is REFUSE.
+    `can_keep` says whether the message may suggest `--existing keep`."""
+    with reach() as node:
+        counts = {number: keys_in(node, number) for number in sorted(databases)}
+    found = [f"{count} keys in database {number}" for number, count in counts.items() if count]
+    if existing == REFUSE and found:
+        or_keep = ", or --existing keep to have them kept" if can_keep else ""
+        raise UserError(
+            f"redraft: nothing was written: the target has {', '.join(found)}. Say --existing replace to have those of"
+            f" the same name replaced{or_keep}",
+            exit_code=2,
+        )
+
+
+def add_existing(parser: argparse._ActionsContainer) -> None:
+    """Add the option `--existing`, which says what is done about keys that the target has already."""
+    parser.add_argument(
+        "--existing", choices=(REFUSE, REPLACE, KEEP), default=REFUSE,
+        help="what to do about keys that are there: write nothing if there are any (the default), replace those of the"
+        " same name, or keep them",
+    )  # fmt: skip

@@ -1,0 +1,222 @@
+"""Changes on their way to one shard: each is done once, and in its order, also when the connection breaks.
+
+A batch of changes is one transaction, whose last command sets a key of its own, the *marker*, to the batch's number and
+to the place where it ends. One batch at a time is unanswered; meanwhile the next is made. After a broken connection the
+lane reads the marker to learn whether the batch was executed.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import suppress
+
+from redraft.cli.common.client import NO_ANSWER, NodeClient, RefusedError
+from redraft.cli.transfer.command_keys import Command
+from redraft.cli.transfer.deadlines import keeps_key_alive
+from redraft.cli.transfer.early_expiry import ExpiryWatch, Step
+from redraft.cli.transfer.pipeline import AGAIN, HOPELESS, is_passing
+from redraft.cli.transfer.resume_offset import PARTIAL, expiry_fields
+from redraft.cli.transfer.target import PATIENCE_SECONDS, PAUSE_SECONDS
+from redraft.errors import UserError
+from redraft.resp.client import ErrorReply
+from redraft.shard.entry import EXEC, MULTI, pack
+
+BATCH_COMMANDS = 500
+BATCH_BYTES = 64 * 1024
+MARKER_MS = 24 * 3600 * 1000
+"""A marker's time to live, so that one that was left behind expires."""
+
+
+class ChangeLane:
+    """The connection that carries changes to one shard."""
+
+    def __init__(
+        self,
+        connect: Callable[[], NodeClient],
+        marker: bytes,
+        on_refused: Callable[[list[bytes], str], None],
+        tell: Callable[[str], None],
+        watch: ExpiryWatch | None = None,
+    ) -> None:
+        """`marker` is a key of the shard; `on_refused` hears of commands that were answered with an error."""
+        self._connect = connect
+        self._marker = marker
+        self._on_refused = on_refused
+        self._tell = tell
+        self._watch = watch
+        self._steps: list[Step] = []
+        self._node: NodeClient | None = None
+        self._number = 0
+        self._place = b""
+        """The place in the source behind the last change that was added."""
+        self._mark = b""
+        """The value that the last batch or note gives the marker."""
+        self._next: list[Command] = []
+        self._next_bytes = 0
+        self._sent: list[Command] = []
+        """The batch that is unanswered."""
+
+    def add(self, commands: list[Command], place: bytes) -> None:
+        """Add commands that are executed atomically; `place` is their end in the source. Raises UserError when no node
+        is reached any more."""
+        for command in commands:
+            if command[1][0].upper() == b"SWAPDB":  # it would leave the marker behind in another database
+                self._next.append((0, [b"DEL", self._marker]))
+            self._next.append(command)
+        self._place = place
+        self._next_bytes += sum(len(word) for _, argv in commands for word in argv)
+        if len(self._next) >= BATCH_COMMANDS or self._next_bytes >= BATCH_BYTES:
+            self.send()
+
+    def send(self) -> None:
+        """Wait for the unanswered batch, and then send the commands that were added since. Raises UserError."""
+        self.wait()
+        if self._next:
+            self._sent, self._next, self._next_bytes = self._next, [], 0
+            if self._watch is not None:
+                self._steps = self._watch.plan(self._sent)
+                self._sent = [each for step in self._steps for each in (*step.before, step.command, *step.after)]
+            self._make_mark()
+            try:
+                self._put()
+            except UserError as error:
+                self._on_lost(error)
+
+    def wait(self) -> None:
+        """Wait until all that was sent is done. Raises UserError."""
+        began = time.monotonic()
+        while self._sent:
+            try:
+                if self._node is None:
+                    self._node = self._connect()
+                    if self._is_done():
+                        return
+                    self._put()
+                if self._take_answers():
+                    return
+            except UserError as error:
+                self._on_lost(error)
+                if time.monotonic() - began > PATIENCE_SECONDS:
+                    raise UserError(f"{error}; the target does not answer any more", exit_code=NO_ANSWER) from error
+                time.sleep(PAUSE_SECONDS)
+
+    def note(self, place: bytes) -> None:
+        """Have the marker name a place up to which all is done. Raises UserError."""
+        self._place = place
+        self._make_mark()
+        try:
+            if self._node is None:
+                self._node = self._connect()
+            self._node(*self._setting())
+        except RefusedError as error:
+            if not is_passing(error):
+                raise
+        except UserError as error:
+            self._on_lost(error)
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether the position is inside a cross-shard change."""
+        return self._place.endswith(PARTIAL)
+
+    def refresh_marker(self) -> None:
+        """Rewrite the marker at the same position, if this run has set it. Raises UserError."""
+        if self._place:
+            self.note(self._place)
+
+    def _make_mark(self) -> None:
+        self._number += 1
+        self._mark = b"%d %b" % (self._number, self._place)
+        if self._watch is not None:  # if the import dies now, nobody reads the probes of this batch
+            suspects = len(self._watch.suspects) + sum(step.is_at_risk for step in self._steps)
+            self._mark += expiry_fields(self._watch.earliest_ms, suspects)
+
+    def _on_executed(self, replies: dict[int, object]) -> None:
+        if self._watch is not None:
+            self._watch.record(self._steps, replies)
+        self._sent, self._steps = [], []
+
+    def _setting(self) -> tuple[bytes, ...]:
+        """The command that sets the marker."""
+        return b"SET", self._marker, self._mark, b"PX", b"%d" % MARKER_MS
+
+    def close(self) -> None:
+        """All is done: take the marker away, and hang up."""
+        if self._node is not None:
+            with suppress(UserError):  # it goes by itself later
+                self._node("DEL", self._marker)
+            self._node.close()
+            self._node = None
+
+    def _on_lost(self, error: UserError) -> None:
+        """Close the connection, so that the next use makes a new one. Raises `error` if trying again cannot help."""
+        if not is_passing(error):
+            raise error
+        if self._node is not None:
+            self._tell(f"the connection is made anew: {str(error).removeprefix('redraft: ')}")
+            self._node.close()
+            self._node = None
+
+    def _is_done(self) -> bool:
+        """Whether the marker shows that the batch was executed, though the old connection brought no answer."""
+        assert self._node is not None
+        if self._node("GET", self._marker) != self._mark:
+            return False
+        self._on_executed({})
+        return True
+
+    def _put(self) -> None:
+        """Send the batch. Raises UserError."""
+        if self._node is None:
+            return  # `wait` connects, and sends it
+        parts, selected = [MULTI], 0
+        for database, argv in self._sent:
+            if database != selected:
+                parts.append(pack((b"SELECT", b"%d" % database)))
+                selected = database
+            parts.append(pack(tuple(argv)))
+        if selected:
+            parts.append(pack((b"SELECT", b"0")))
+        parts += pack(self._setting()), EXEC
+        self._node.send(b"".join(parts))
+
+    def _take_answers(self) -> bool:
+        """Read the batch's replies, and return whether it is done. If the node refuses to queue some commands, they are
+        reported and left out, and the others are sent again. Raises UserError."""
+        assert self._node is not None
+        owners: list[list[bytes] | None] = []
+        selected = 0
+        for database, argv in self._sent:
+            owners += [argv] if database == selected else [None, argv]
+            selected = database
+        owners += [None, None] if selected else [None]
+        begun = self._node.read()
+        queued = [self._node.read() for _ in owners]
+        done = self._node.read()
+        for reply in (begun, *queued, done):
+            text = str(reply) if isinstance(reply, ErrorReply) else ""
+            if text.startswith(AGAIN):
+                raise UserError(f"redraft: {text}", exit_code=NO_ANSWER)
+            if text.startswith(HOPELESS):
+                raise UserError(f"redraft: the target takes no more: {text}", exit_code=4)
+        if done is None:
+            raise UserError("redraft: another node leads now", exit_code=NO_ANSWER)
+        refused = {at for at, reply in enumerate(queued) if isinstance(reply, ErrorReply)}
+        if isinstance(done, ErrorReply) and not refused:
+            raise UserError(f"redraft: the target refuses a transaction: {done}", exit_code=4)
+        for owner, reply in zip(owners, queued if refused else done, strict=True):
+            if isinstance(reply, ErrorReply):
+                if owner is None:
+                    raise UserError(f"redraft: the target refuses a transaction: {reply}", exit_code=4)
+                self._on_refused(owner, str(reply))
+            elif reply == 0 and self._place and owner is not None and keeps_key_alive(owner):
+                self._on_refused(owner, "the key expired at the target, or was deleted there, before this arrived")
+        if not refused:
+            self._on_executed(dict(zip(map(id, owners), done, strict=True)))
+            return True
+        left_out = [owners[at] for at in refused]
+        self._sent = [each for each in self._sent if not any(each[1] is argv for argv in left_out)]
+        if self._sent:
+            self._put()
+        return not self._sent

@@ -1,0 +1,111 @@
+"""A Redis that takes no replicas, as those of many hosts: its keys are asked for one by one.
+
+SCAN names them, DUMP and PEXPIRETIME (before Redis 7: PTTL) tell what each is. What is written meanwhile is brought as
+it was when its turn came, or missed: for a complete copy, stop the writers first.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Iterator
+
+from redraft.cli.common.client import NodeClient, RefusedError
+from redraft.cli.transfer.rdb_source import Found, unsupported_key
+from redraft.cli.transfer.selection import Selection
+from redraft.cli.transfer.source import read_info
+from redraft.errors import UserError
+from redraft.rdb import functions, newer, payload, types
+from redraft.rdb.errors import PayloadError
+from redraft.rdb.file import LARGE_BYTES, Key, LargeKey, Library
+from redraft.rdb.parts import split
+from redraft.rdb.skipping import without_key_metadata
+from redraft.resp.client import ErrorReply
+from redraft.resp.quoting import quoted
+from redraft.shard.entry import pack
+
+KEYS_AT_ONCE = 200
+GONE_MS = -2
+"""PEXPIRETIME and PTTL of a key that is not there."""
+
+
+class Scanned:
+    """The keys of one Redis."""
+
+    def __init__(self, connect: Callable[[], NodeClient], counts: dict[int, int], selection: Selection) -> None:
+        """`counts` has how many keys there are, by database."""
+        self._connect = connect
+        self._counts = counts
+        self._selection = selection
+        self._looked_at = 0
+        self.found = Found(written_by="keys that were asked for one by one")
+
+    def part(self) -> float:
+        """The fraction of the keys that has been scanned."""
+        return min(1.0, self._looked_at / max(1, sum(self._counts.values())))
+
+    def records(self) -> Iterator[tuple[int, Key | LargeKey | Library]]:
+        """All that is brought, and to which database. Raises UserError."""
+        with self._connect() as node:
+            yield from ((0, library) for library in self._libraries(node))
+            for number in sorted(self._counts):
+                here = self._selection.database(number)
+                if here is None:
+                    self.found.unselected += self._counts[number]
+                else:
+                    node("SELECT", str(number))
+                    for key in self._keys(node):
+                        self.found.keys[here] += 1
+                        self.found.expire += key.deadline_ms is not None
+                        yield here, key
+
+    def _libraries(self, node: NodeClient) -> list[Library]:
+        try:
+            # The seal of a newer Redis names a version that is refused here, though its libraries look the same.
+            codes = functions.load(payload.seal(payload.unseal(node("FUNCTION", "DUMP"), any_version=True)))
+        except RefusedError as error:
+            if not int(read_info(node, "memory").get("number_of_libraries", 0)):
+                return []
+            raise UserError(
+                f"{error}; FUNCTION DUMP is needed to import the source's functions", exit_code=4
+            ) from error
+        except PayloadError as error:
+            raise UserError(f"redraft: the source's functions cannot be read: {error}", exit_code=4) from error
+        self.found.libraries = len(codes)
+        return list(map(Library, codes))
+
+    def _keys(self, node: NodeClient) -> Iterator[Key | LargeKey]:
+        matches, cursor = self._selection.matches, b"0"
+        try:
+            node("PEXPIRETIME", "")
+            time_of = b"PEXPIRETIME"
+        except RefusedError:
+            time_of = b"PTTL"
+        while True:
+            cursor, names = node("SCAN", cursor, "COUNT", str(KEYS_AT_ONCE))
+            self._looked_at += len(names)
+            if matches is not None:
+                selected = [name for name in names if matches(name)]
+                self.found.unselected += len(names) - len(selected)
+                names = selected
+            node.send(b"".join([pack((b"DUMP", name)) + pack((time_of, name)) for name in names]))
+            since_ms = time.time_ns() // 1_000_000 if time_of == b"PTTL" else 0
+            for name in names:
+                dumped, end_ms = node.read(), node.read()
+                for reply in (dumped, end_ms):
+                    if isinstance(reply, ErrorReply):
+                        raise UserError(f"redraft: the source refuses to read {quoted(name)}: {reply}", exit_code=4)
+                if dumped is not None and end_ms != GONE_MS:
+                    yield self._key(name, None if end_ms < 0 else since_ms + end_ms, dumped[: -payload.SEAL_BYTES])
+            if cursor == b"0":
+                return
+
+    def _key(self, name: bytes, deadline_ms: int | None, body: bytes) -> Key | LargeKey:
+        body = without_key_metadata(body)
+        kind = body[0]
+        if kind not in types.NAMES:
+            raise UserError(f"redraft: {unsupported_key(name, f'number {kind}')}", exit_code=4)
+        self.found.kinds[types.NAMES[kind]] += 1
+        self.found.timed_hashes += kind in newer.WITH_TIMES
+        if len(body) <= LARGE_BYTES:
+            return Key(name, deadline_ms, body)
+        return LargeKey(name, deadline_ms, kind, split(newer.decode_any(body, time.time_ns() // 1_000_000)))

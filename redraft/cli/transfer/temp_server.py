@@ -1,0 +1,55 @@
+"""A node's directory, served to this process alone for as long as it is read."""
+
+from __future__ import annotations
+
+import re
+import secrets
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+from redraft.cli.common.client import NodeClient
+from redraft.errors import UserError
+
+STOP_SECONDS = 10.0
+_READY = re.compile(r"Ready to accept connections on ([^,\s]+)")
+
+
+@contextmanager
+def served(path: Path) -> Iterator[Callable[[], NodeClient]]:
+    """Serve the directory, and yield a function that connects to it. Only this process knows the password. Raises
+    UserError."""
+    password = secrets.token_hex(16)
+    command = [sys.executable, "-P", "-m", "redraft", "server"]  # -P: nothing of the current directory is imported
+    process = subprocess.Popen(
+        [*command, "-", "--dir", str(path), "--port", "0", "--bind", "127.0.0.1"],
+        stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, process_group=0,
+    )  # fmt: skip
+    assert process.stdin is not None
+    assert process.stdout is not None
+    try:
+        with process.stdin as configuration:
+            configuration.write(f"requirepass {password}\n")
+        address = _address(process.stdout)
+        reading = threading.Thread(target=process.stdout.read, daemon=True)  # a full pipe would block the server
+        reading.start()
+        yield partial(NodeClient, address, password, None)
+    finally:
+        process.terminate()
+        try:
+            process.wait(STOP_SECONDS)
+        except subprocess.TimeoutExpired:
+            process.kill()
+            process.wait()
+
+
+def _address(printed: Iterator[str]) -> str:
+    line = ""
+    for line in printed:
+        if found := _READY.search(line):
+            return found[1]
+    raise UserError(f"redraft: what was restored cannot be read: {line.strip()}")

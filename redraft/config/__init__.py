@@ -1,0 +1,1 @@
+"""Options, their types, and the configuration file."""

@@ -1,0 +1,288 @@
+"""The options of Redis and Valkey that are accepted and change nothing, each group with the reason.
+
+People bring the configuration files, the tools and the test suites that they have; most set an option or two that speak
+of machinery redraft does not have (a fork, an append-only file, a replica link, jemalloc). Refusing them would help
+nobody; to accept them in silence would be a lie. So they are kept, told by CONFIG GET, and mentioned once in the log
+when they are set to something else than the default.
+
+An option that gets an effect moves from here to options.py. A security setting may be inert only if ignoring it grants
+no access; the others are enforced, or listed in `UNENFORCEABLE`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from redraft.config.list_types import Ints, Save, Words
+from redraft.config.scalar_types import LONG_MAX, Bool, Enum, Flags, Int, Kind, Memory, MemoryOrPercent, Secret, Text
+
+
+class Row(NamedTuple):
+    """One option; the fields are those of `options.Option`."""
+
+    name: str
+    kind: Kind
+    default: tuple[str, ...]
+    alias: str = ""
+    mutable: bool = True
+    hidden: bool = False
+
+
+class Group(NamedTuple):
+    """Options that mean nothing for one reason."""
+
+    reason: str
+    rows: tuple[Row, ...]
+
+
+def _row(
+    name: str, kind: Kind, default: str | Sequence[str], alias: str = "", *, fixed: bool = False, hidden: bool = False
+) -> Row:
+    return Row(name, kind, (default,) if isinstance(default, str) else tuple(default), alias, not fixed, hidden)
+
+
+def _newer(kind: Kind, defaults: dict[str, str]) -> list[Row]:
+    """Options that Redis 7.0 lacks. They are hidden, so that CONFIG GET with a pattern answers as in that version."""
+    return [_row(name, kind, default, hidden=True) for name, default in defaults.items()]
+
+
+def _group(reason: str, *rows: Row) -> Group:
+    return Group(reason, rows)
+
+
+_YES_NO = Bool()
+_SIZE = Memory()
+_INT = Int()
+_LONG = Int(0, LONG_MAX)
+_PORT = Int(0, 65535)
+_TEXT = Text()
+_ON_SIGNAL = Flags(("default", "save", "nosave", "now", "force", "safe", "failover"))
+
+RESPELLED = {
+    name.replace("_", "-"): name for name in ("server_cpulist", "bio_cpulist", "aof_rewrite_cpulist", "bgsave_cpulist")
+}
+"""Newer spellings that files and the command line may use. Unlike aliases, CONFIG GET does not list them."""
+
+UNENFORCEABLE = {
+    "tls-replication": ("no", "use tls-cluster yes to encrypt the links between nodes"),
+    "tls-ciphersuites": ("", "Python's ssl module cannot restrict the cipher suites of TLS 1.3"),
+    "tls-auth-clients-user": ("off", "there is one user, so use tls-auth-clients and requirepass"),
+    "tls-auto-reload-interval": ("0", "run CONFIG SET tls-cert-file after renewing a certificate"),
+}
+"""Security settings that stop a start: the one value that is accepted because it turns the feature off, and advice."""
+
+INERT = (
+    _group(
+        "Every write is in the Raft log before it is acknowledged; there is no second append-only file to switch on or "
+        "off (Redis's default of appendonly is no).",
+        _row("appendonly", _YES_NO, "yes"),
+        _row("appendfilename", _TEXT, "appendonly.aof", fixed=True),
+        _row("appenddirname", _TEXT, "appendonlydir", fixed=True),
+        _row("no-appendfsync-on-rewrite", _YES_NO, "no"),
+        _row("auto-aof-rewrite-percentage", _INT, "100"),
+        _row("auto-aof-rewrite-min-size", _SIZE, "64mb"),
+        _row("aof-load-truncated", _YES_NO, "yes"),
+        _row("aof-use-rdb-preamble", _YES_NO, "yes"),
+        _row("aof-timestamp-enabled", _YES_NO, "no"),
+        _row("aof-rewrite-incremental-fsync", _YES_NO, "yes"),
+        _row("aof-disable-auto-gc", _YES_NO, "no"),
+        *_newer(_SIZE, {"aof-load-corrupt-tail-max-size": "0"}),
+    ),
+    _group(
+        "There is no RDB file. SAVE and BGSAVE flush memory to the image; flush-dirty-keys and flush-log-bytes say "
+        "when that happens by itself, save does not, and save \"\" switches nothing off.",
+        _row("save", Save(), ("3600", "1", "300", "100", "60", "10000")),
+        _row("dbfilename", _TEXT, "dump.rdb"),
+        _row("rdbcompression", _YES_NO, "yes"),
+        _row("rdbchecksum", _YES_NO, "yes", fixed=True),
+        _row("rdb-del-sync-files", _YES_NO, "no"),
+        _row("rdb-save-incremental-fsync", _YES_NO, "yes"),
+        _row("stop-writes-on-bgsave-error", _YES_NO, "yes"),
+        _row("sanitize-dump-payload", Enum(("no", "yes", "clients")), "no"),
+        _row("rdb-key-save-delay", Int(-(2**31)), "0", hidden=True),
+        _row("key-load-delay", Int(-(2**31)), "0", hidden=True),
+        *_newer(Enum(("strict", "relaxed")), {"rdb-version-check": "strict"}),
+    ),
+    _group(
+        "A replica here is a member of a Raft group, not a follower over a replication link: with replicaof a node "
+        "copies nothing and accepts writes (use redraft import).",
+        _row("replicaof", Words(2), "", "slaveof", fixed=True),
+        _row("replica-serve-stale-data", _YES_NO, "yes", "slave-serve-stale-data"),
+        _row("replica-read-only", _YES_NO, "yes", "slave-read-only"),
+        _row("replica-priority", _INT, "100", "slave-priority"),
+        _row("replica-ignore-maxmemory", _YES_NO, "yes", "slave-ignore-maxmemory"),
+        _row("replica-ignore-disk-write-errors", _YES_NO, "no"),
+        _row("replica-announced", _YES_NO, "yes"),
+        _row("replica-announce-ip", _TEXT, "", "slave-announce-ip"),
+        _row("replica-announce-port", _PORT, "0", "slave-announce-port"),
+        _row("min-replicas-to-write", _INT, "0", "min-slaves-to-write"),
+        _row("min-replicas-max-lag", _INT, "10", "min-slaves-max-lag"),
+        _row("repl-diskless-sync", _YES_NO, "yes"),
+        _row("repl-diskless-sync-delay", _INT, "5"),
+        _row("repl-diskless-sync-max-replicas", _INT, "0"),
+        _row("repl-diskless-load", Enum(("disabled", "on-empty-db", "swapdb", "flushdb", "flush-before-load")),
+             "disabled"),
+        _row("repl-ping-replica-period", Int(1), "10", "repl-ping-slave-period"),
+        _row("repl-timeout", Int(1), "60"),
+        _row("repl-disable-tcp-nodelay", _YES_NO, "no"),
+        _row("repl-backlog-size", _SIZE, "1mb"),
+        _row("repl-backlog-ttl", _LONG, "3600"),
+        _row("masterauth", Secret(), ""),
+        _row("masteruser", _TEXT, ""),
+        _row("propagation-error-behavior", Enum(("ignore", "panic", "panic-on-replicas")), "ignore"),
+        *_newer(_YES_NO, {
+            "dual-channel-replication-enabled": "no", "repl-mptcp": "no", "import-mode": "no",
+            "lua-replicate-commands": "yes",
+        }),
+        *_newer(_SIZE, {"replica-full-sync-buffer-limit": "0"}),
+        *_newer(Secret(), {"primaryauth": ""}),
+        *_newer(_TEXT, {"primaryuser": ""}),
+    ),
+    _group(
+        "redraft's cluster is kept by Raft, not by gossip; it needs none of these.",
+        _row("cluster-enabled", _YES_NO, "no", fixed=True),
+        _row("cluster-config-file", _TEXT, "nodes.conf", fixed=True),
+        _row("cluster-port", _PORT, "0", fixed=True),
+        _row("cluster-node-timeout", _LONG, "15000"),
+        _row("cluster-announce-ip", _TEXT, ""),
+        _row("cluster-announce-port", _PORT, "0"),
+        _row("cluster-announce-tls-port", _PORT, "0"),
+        _row("cluster-announce-bus-port", _PORT, "0"),
+        _row("cluster-announce-hostname", _TEXT, ""),
+        _row("cluster-preferred-endpoint-type", Enum(("ip", "hostname", "unknown-endpoint")), "ip"),
+        _row("cluster-migration-barrier", _INT, "1"),
+        _row("cluster-allow-replica-migration", _YES_NO, "yes"),
+        _row("cluster-replica-no-failover", _YES_NO, "no", "cluster-slave-no-failover"),
+        _row("cluster-replica-validity-factor", _INT, "10", "cluster-slave-validity-factor"),
+        _row("cluster-allow-reads-when-down", _YES_NO, "no"),
+        _row("cluster-allow-pubsubshard-when-down", _YES_NO, "yes"),
+        _row("cluster-link-sendbuf-limit", _SIZE, "0"),
+        *_newer(_TEXT, {
+            "cluster-announce-human-nodename": "", "cluster-announce-client-ipv4": "",
+            "cluster-announce-client-ipv6": "", "cluster-config-save-behavior": "sync", "availability-zone": "",
+        }),
+        *_newer(_PORT, {"cluster-announce-client-port": "0", "cluster-announce-client-tls-port": "0"}),
+        *_newer(_LONG, {
+            "cluster-compatibility-sample-ratio": "0", "cluster-slot-migration-write-pause-timeout": "10000",
+            "cluster-blacklist-ttl": "60", "cluster-databases": "1", "cluster-manual-failover-timeout": "5000",
+            "cluster-slot-migration-log-max-len": "1000",
+        }),
+        *_newer(_SIZE, {"cluster-slot-migration-handoff-max-lag-bytes": "1mb"}),
+        *_newer(_TEXT, {"slot-migration-max-failover-repl-bytes": "0"}),
+    ),
+    _group(
+        "TLS sessions are resumed by tickets that the clients keep; the server has no cache of them.",
+        _row("tls-session-caching", _YES_NO, "yes"),
+        _row("tls-session-cache-size", _INT, "20480"),
+        _row("tls-session-cache-timeout", _INT, "300"),
+    ),
+    _group(
+        "Keys are freed as they go, in slices of a tick; nothing is handed to another thread.",
+        _row("lazyfree-lazy-eviction", _YES_NO, "no"),
+        _row("lazyfree-lazy-expire", _YES_NO, "no"),
+        _row("lazyfree-lazy-server-del", _YES_NO, "no"),
+        _row("lazyfree-lazy-user-del", _YES_NO, "no"),
+        _row("lazyfree-lazy-user-flush", _YES_NO, "no"),
+        _row("replica-lazy-flush", _YES_NO, "no", "slave-lazy-flush"),
+    ),
+    _group(
+        "Python's memory is not jemalloc's, its dictionaries grow by themselves, and no value is compressed.",
+        _row("activerehashing", _YES_NO, "yes"),
+        _row("activedefrag", _YES_NO, "no"),
+        _row("active-defrag-ignore-bytes", _SIZE, "100mb"),
+        _row("active-defrag-threshold-lower", Int(0, 1000), "10"),
+        _row("active-defrag-threshold-upper", Int(0, 1000), "100"),
+        _row("active-defrag-cycle-min", Int(1, 99), "1"),
+        _row("active-defrag-cycle-max", Int(1, 99), "25"),
+        _row("active-defrag-max-scan-fields", Int(1, LONG_MAX), "1000"),
+        _row("jemalloc-bg-thread", _YES_NO, "yes"),
+        _row("disable-thp", _YES_NO, "yes", fixed=True),
+        _row("list-compress-depth", _INT, "0"),
+        *_newer(_LONG, {"active-defrag-cycle-us": "500", "lookahead": "16", "prefetch-batch-max-size": "16"}),
+        *_newer(_TEXT, {"hash-seed": ""}),
+    ),
+    _group(
+        "Keys are removed at the pace at which their times end; there is no effort to choose.",
+        _row("active-expire-effort", Int(1, 10), "1"),
+        _row("dynamic-hz", _YES_NO, "yes"),
+    ),
+    _group(
+        "What clients hold is bounded for each of them, by client-query-buffer-limit and client-output-buffer-limit, "
+        "and not for all together.",
+        _row("maxmemory-clients", MemoryOrPercent(), "0"),
+    ),
+    _group(
+        "Client-side caching is not yet there.",
+        _row("tracking-table-max-keys", _LONG, "1000000"),
+    ),
+    _group(
+        "The process stays in the foreground and is one process; a supervisor (systemd, a container) does the rest.",
+        _row("daemonize", _YES_NO, "no", fixed=True),
+        _row("supervised", Enum(("upstart", "systemd", "auto", "no")), "no", fixed=True),
+        _row("pidfile", _TEXT, "", fixed=True),
+        _row("always-show-logo", _YES_NO, "no", fixed=True),
+        _row("set-proc-title", _YES_NO, "yes", fixed=True),
+        _row("proc-title-template", _TEXT, "{title} {listen-addr} {server-mode}"),
+        _row("shutdown-timeout", _INT, "10"),
+        _row("shutdown-on-sigint", _ON_SIGNAL, "default"),
+        _row("shutdown-on-sigterm", _ON_SIGNAL, "default"),
+        _row("oom-score-adj", Enum(("no", "yes", "relative", "absolute")), "no"),
+        _row("oom-score-adj-values", Ints(3, -2000, 2000), ("0", "200", "800")),
+        _row("io-threads", Int(1, 256), "1", fixed=True),
+        _row("io-threads-do-reads", _YES_NO, "no", fixed=True),
+        _row("server_cpulist", _TEXT, "", fixed=True),
+        _row("bio_cpulist", _TEXT, "", fixed=True),
+        _row("aof_rewrite_cpulist", _TEXT, "", fixed=True),
+        _row("bgsave_cpulist", _TEXT, "", fixed=True),
+        _row("socket-mark-id", Int(0, 2**32 - 1), "0", fixed=True),
+        _row("bind-source-addr", _TEXT, ""),
+        _row("ignore-warnings", _TEXT, ""),
+    ),
+    _group(
+        "The server writes its log itself (logfile, log-format); an error of its own is logged there with all that is "
+        "known.",
+        _row("syslog-enabled", _YES_NO, "no", fixed=True),
+        _row("syslog-ident", _TEXT, "redis", fixed=True),
+        _row("syslog-facility", Enum(("user", *(f"local{number}" for number in range(8)))), "local0", fixed=True),
+        _row("crash-log-enabled", _YES_NO, "yes"),
+        _row("crash-memcheck-enabled", _YES_NO, "yes"),
+        *_newer(_TEXT, {"log-timestamp-format": "legacy"}),
+        *_newer(_YES_NO, {"use-exit-on-panic": "no"}),
+        *_newer(_LONG, {"watchdog-period": "0"}),
+    ),
+    _group(
+        "What is in a value must be the same on every replica, whatever each node's configuration says at the moment: "
+        "Redis's defaults are constants here.",
+        _row("hll-sparse-max-bytes", _SIZE, "3000"),
+        *_newer(_TEXT, {"locale-collate": ""}),
+    ),
+    _group(
+        "These tune features of other Redis and Valkey versions that redraft does not have.",
+        *_newer(_LONG, {
+            "set-max-listpack-entries": "128", "array-slice-size": "4096", "array-sparse-kmax": "10",
+            "array-sparse-kmin": "5", "stream-idmp-duration": "100", "stream-idmp-maxsize": "100",
+            "max-new-connections-per-cycle": "10", "max-new-tls-connections-per-cycle": "1",
+            "slowlog-entry-max-argc": "32", "commandlog-large-reply-max-len": "128",
+            "commandlog-large-request-max-len": "128", "rdma-port": "0",
+        }),
+        *_newer(_SIZE, {"set-max-listpack-value": "64", "slowlog-entry-max-string-len": "128", "rdma-rx-size": "1mb"}),
+        *_newer(Int(-1, LONG_MAX), {
+            "commandlog-reply-larger-than": "1048576", "commandlog-request-larger-than": "1048576",
+            "rdma-completion-vector": "-1",
+        }),
+        *_newer(_YES_NO, {
+            "key-memory-histograms": "no", "vset-force-single-threaded-execution": "no",
+            "extended-redis-compatibility": "no", "mptcp": "no", "gopher-enabled": "no",
+        }),
+        *_newer(Words(), {"rdma-bind": ""}),
+    ),
+    _group(
+        "Modules are never loaded, CONFIG SET never changes dir, and ACL LOG keeps 128 entries.",
+        _row("loadmodule", Words(1000), "", fixed=True, hidden=True),
+        _row("acllog-max-len", _LONG, "128"),
+        _row("enable-protected-configs", Enum(("no", "yes", "local")), "no", fixed=True),
+        _row("enable-module-command", Enum(("no", "yes", "local")), "no", fixed=True),
+    ),
+)  # fmt: skip
+"""Every group, in the order of conf/redraft.conf."""

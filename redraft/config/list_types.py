@@ -1,0 +1,189 @@
+"""Kinds of options that hold several values (`option_kinds` has those that hold one)."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from redraft.config.scalar_types import LONG_MAX, Int, Kind, OptionError, parse_memory, show_memory
+
+_DECIMAL = re.compile(r"-?([0-9]+\.?[0-9]*|\.[0-9]+)(e[-+]?[0-9]{1,3})?", re.IGNORECASE | re.ASCII)
+_SHOWN_PERCENTILE = "%.10g"
+"""Redis shows ten digits; no more are kept, so that what is shown is the value."""
+
+
+@dataclass(frozen=True)
+class Words(Kind):
+    """Up to `limit` words, of any text; no word at all where one empty word stands."""
+
+    limit: int = 16
+    too_many: str = "wrong number of arguments"
+
+    several = True
+
+    def parse(self, words: Sequence[str], current: Any = None, *, adding: bool = False) -> tuple[str, ...]:
+        if not words:
+            raise OptionError("wrong number of arguments")
+        if len(words) > self.limit:
+            raise OptionError(self.too_many)
+        return () if list(words) == [""] else tuple(words)
+
+    def show(self, value: tuple[str, ...]) -> str:
+        return " ".join(value)
+
+    def lines(self, value: tuple[str, ...]) -> list[list[str]]:
+        return [list(value) or [""]]
+
+
+@dataclass(frozen=True)
+class Ints(Kind):
+    """Exactly `count` whole numbers from `low` to `high`."""
+
+    count: int
+    low: int
+    high: int
+
+    several = True
+
+    def parse(self, words: Sequence[str], current: Any = None, *, adding: bool = False) -> tuple[int, ...]:
+        if len(words) != self.count:
+            raise OptionError("wrong number of arguments")
+        kind = Int(-LONG_MAX, LONG_MAX)
+        values = tuple(kind.parse_word(word) for word in words)
+        if not all(self.low <= value <= self.high for value in values):
+            raise OptionError("Invalid oom-score-adj-values, elements must be between -2000 and 2000.")
+        return values
+
+    def show(self, value: tuple[int, ...]) -> str:
+        return " ".join(map(str, value))
+
+    def lines(self, value: tuple[int, ...]) -> list[list[str]]:
+        return [[str(number) for number in value]]
+
+
+class Percentiles(Kind):
+    """Percentiles to report: numbers from 0 to 100, or none."""
+
+    several = True
+
+    def parse(self, words: Sequence[str], current: Any = None, *, adding: bool = False) -> tuple[float, ...]:
+        if list(words) == [""]:
+            return ()
+        values = []
+        for word in words:
+            if not _DECIMAL.fullmatch(word):
+                raise OptionError("Invalid latency-tracking-info-percentiles parameters")
+            value = float(_SHOWN_PERCENTILE % float(word))
+            if not 0.0 <= value <= 100.0:
+                raise OptionError("latency-tracking-info-percentiles parameters should sit between [0.0,100.0]")
+            values.append(value)
+        return tuple(values)
+
+    def show(self, value: tuple[float, ...]) -> str:
+        return " ".join(_SHOWN_PERCENTILE % number for number in value)
+
+    def lines(self, value: tuple[float, ...]) -> list[list[str]]:
+        return [self.show(value).split() or [""]]
+
+
+class Save(Kind):
+    """Pairs of seconds and changes. Lines add up; an empty word, or a CONFIG SET, starts anew."""
+
+    several = True
+
+    def parse(self, words: Sequence[str], current: Any = None, *, adding: bool = False) -> tuple[tuple[int, int], ...]:
+        if list(words) == [""]:
+            return ()
+        if not words or len(words) % 2 or not all(re.fullmatch(r"[0-9]{1,18}", word, re.ASCII) for word in words):
+            raise OptionError("Invalid save parameters")
+        numbers = [int(word) for word in words]
+        pairs = tuple(zip(numbers[::2], numbers[1::2], strict=True))
+        if any(seconds < 1 for seconds, _ in pairs):
+            raise OptionError("Invalid save parameters")
+        return (*current, *pairs) if adding else pairs
+
+    def show(self, value: tuple[tuple[int, int], ...]) -> str:
+        return " ".join(f"{seconds} {changes}" for seconds, changes in value)
+
+    def lines(self, value: tuple[tuple[int, int], ...]) -> list[list[str]]:
+        return [[str(seconds), str(changes)] for seconds, changes in value] or [[""]]
+
+
+class Renames(Kind):
+    """`rename-command`: a command and the name by which clients call it, an empty one for not at all. Lines add up."""
+
+    several = True
+
+    def parse(self, words: Sequence[str], current: Any = None, *, adding: bool = False) -> tuple[tuple[str, str], ...]:
+        if list(words) == [""]:
+            return ()
+        if len(words) != 2:
+            raise OptionError("wrong number of arguments")
+        pair = words[0].lower(), words[1].lower()
+        return (*current, pair) if adding else (pair,)
+
+    def lines(self, value: tuple[tuple[str, str], ...]) -> list[list[str]]:
+        return [list(pair) for pair in value] or [[""]]
+
+
+class OutputLimit(NamedTuple):
+    """When a client that does not read is closed: at `hard_bytes`, or `soft_seconds` above `soft_bytes`; 0 is never."""
+
+    hard_bytes: int
+    soft_bytes: int
+    soft_seconds: int
+
+
+class OutputLimits(NamedTuple):
+    """The limits of the three classes of clients."""
+
+    normal: OutputLimit
+    replica: OutputLimit
+    pubsub: OutputLimit
+
+
+class OutputLimitsKind(Kind):
+    """`client-output-buffer-limit`: quadruples of class, hard, soft and seconds; a class left out keeps its limit."""
+
+    several = True
+    _classes = {"normal": "normal", "replica": "replica", "slave": "replica", "pubsub": "pubsub"}
+
+    def parse(self, words: Sequence[str], current: Any = None, *, adding: bool = False) -> OutputLimits:
+        if len(words) % 4 or not words:
+            raise OptionError("Wrong number of arguments in buffer limit configuration.")
+        limits = current or OutputLimits(*[OutputLimit(0, 0, 0)] * 3)
+        for start in range(0, len(words), 4):
+            name, *figures = words[start : start + 4]
+            if name.lower() not in self._classes:
+                raise OptionError("Invalid client class specified in buffer limit configuration.")
+            hard, soft = parse_memory(figures[0]), parse_memory(figures[1])
+            if hard is None or soft is None or not re.fullmatch(r"[0-9]{1,9}", figures[2], re.ASCII):
+                raise OptionError("Error in hard, soft or soft_seconds setting in buffer limit configuration.")
+            limit = OutputLimit(hard, soft, int(figures[2]))
+            limits = limits._replace(**{self._classes[name.lower()]: limit})
+        return limits
+
+    def show(self, value: OutputLimits) -> str:
+        names = ("normal", "slave", "pubsub")
+        return " ".join(f"{name} {' '.join(map(str, limit))}" for name, limit in zip(names, value, strict=True))
+
+    def lines(self, value: OutputLimits) -> list[list[str]]:
+        return [
+            [name, show_memory(limit.hard_bytes), show_memory(limit.soft_bytes), str(limit.soft_seconds)]
+            for name, limit in value._asdict().items()
+        ]
+
+
+class EventClasses(Kind):
+    """`notify-keyspace-events`: letters; `A` stands for all classes of events but `m` and `n`."""
+
+    _all = "g$lshzxetd"
+
+    def parse_word(self, word: str) -> str:
+        if not set(word) <= set("Ag$lshzxeKEtmdn"):
+            raise OptionError("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
+        chosen = set(word.replace("A", self._all))
+        classes = "A" if set(self._all) <= chosen else "".join(letter for letter in self._all if letter in chosen)
+        return classes + "".join(letter for letter in "nKEm" if letter in chosen)

@@ -1,0 +1,1 @@
+"""Checks that every client command passes, and the execution of session commands."""

@@ -1,0 +1,1 @@
+"""State and scheduling primitives that all components of a node share."""

@@ -1,0 +1,1 @@
+"""Client sessions: their state, scheduling, reply limits and Pub/Sub."""

@@ -1,0 +1,69 @@
+"""A session in words: a line of CLIENT LIST (Redis: networking.c, catClientInfoString)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from redraft.node.clients.session import Session
+from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD, Subscriptions
+from redraft.shard.entry import pack
+
+SESSION_BYTES = 3700
+"""What a connection takes that holds nothing (measured with CPython 3.11)."""
+
+
+def describe(session: Session, steady_ms: int, argv: Sequence[bytes] = ()) -> str:
+    """A session as CLIENT LIST shows it; `argv` is the command that it has executed just now."""
+    flags = "".join(
+        letter
+        for letter, holds in (
+            ("O", session.monitor),
+            ("P", session.subscriptions is not None),
+            ("x", session.multi is not None),
+            ("b", session.is_waiting()),
+            ("d", session.watch_dirty),
+            ("c", session.close_after_reply),
+            ("U", session.unix),
+            ("r", session.reads_stale),
+            ("e", "no-evict" in session.flags),
+            ("T", "no-touch" in session.flags),
+        )
+        if holds
+    )
+    sizes = session.statistics()
+    subscriptions = session.subscriptions or Subscriptions()
+    unsent = sum(map(len, session.out)) + (session.transport.unsent_bytes if session.transport is not None else 0)
+    fields = {
+        "id": session.id,
+        "addr": session.address,
+        "laddr": session.local_address,
+        "fd": session.transport.fd if session.transport is not None else -1,
+        "name": session.name.decode("latin-1"),
+        "age": (steady_ms - session.connected_ms) // 1000,
+        "idle": (steady_ms - session.last_active_ms) // 1000,
+        "flags": flags or "N",
+        "db": session.database,
+        "sub": subscriptions.count(NAMED),
+        "psub": subscriptions.count(PATTERN),
+        "ssub": subscriptions.count(SHARD),
+        "multi": sizes["multi"],
+        "qbuf": sizes["qbuf"] + (len(pack(tuple(argv))) if argv else 0),
+        "qbuf-free": 0,
+        "argv-mem": sum(map(len, argv)),
+        "multi-mem": sizes["multi-mem"],
+        "rbs": 0,
+        "rbp": 0,
+        "obl": 0,
+        "oll": sizes["segments"],
+        "omem": unsent,
+        "tot-mem": SESSION_BYTES + sizes["qbuf"] + sizes["multi-mem"] + unsent,
+        "events": "rw" if unsent else "r",
+        "cmd": session.last_command.name if session.last_command is not None else "NULL",
+        "user": session.user.decode("latin-1"),
+        "redir": -1,
+        "resp": session.protocol,
+        "watch": sizes["watch"],
+        "lib-name": session.library_name.decode("latin-1"),
+        "lib-ver": session.library_version.decode("latin-1"),
+    }
+    return " ".join(f"{name}={value}" for name, value in fields.items()) + "\n"

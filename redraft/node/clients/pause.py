@@ -1,0 +1,79 @@
+"""CLIENT PAUSE: commands of all clients, or their writes, are put off for a time.
+
+A session that must wait is blocked with its command in its backlog, and goes on when the pause ends. No key is removed
+meanwhile because its time is over (`reaper`): to readers it is gone all the same.
+
+Guests are put off like clients, so a leader's pause also holds the commands and transactions that other nodes forward.
+If it ceases to lead meanwhile, it refuses the requests that it has not begun, and they go to the next leader.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from redraft.commands.command import Command, Kind
+from redraft.commands.traits import DURING_PAUSE, EXECUTES_QUEUE, PAUSES_WITH_WRITES
+from redraft.common.clock import Clock
+from redraft.node.clients.registry import Desk
+from redraft.node.clients.session import NO_REPLY, Blocked, Session
+
+
+class Pause:
+    """The pause of one node, if one is in force."""
+
+    def __init__(self, desk: Desk, clock: Clock, on_change: Callable[[], None]) -> None:
+        """`on_change` is called when a pause has begun, and when it has ended, before anybody goes on."""
+        self._desk = desk
+        self._clock = clock
+        self._on_change = on_change
+        self._until_ns = 0
+        self._writes_only = True
+        self._sessions: list[Session] = []
+
+    @property
+    def in_force(self) -> bool:
+        """Whether some commands are put off."""
+        return bool(self._until_ns)
+
+    def begin(self, milliseconds: int, *, writes_only: bool) -> None:
+        """Put off commands (all, or writes) for a time; a longer pause that is in force stays."""
+        until = self._clock.monotonic_ns() + milliseconds * 1_000_000
+        if self._until_ns and not self._writes_only:
+            writes_only = False
+        self._writes_only = writes_only
+        self._until_ns = max(until, self._until_ns)
+        self._on_change()
+        self._desk.timers.at(self._until_ns, self._end_when_over)
+
+    def end(self) -> None:
+        """End the pause, so that the clients that it holds go on."""
+        self._until_ns = 0
+        self._on_change()
+        sessions, self._sessions = self._sessions, []
+        for session in sessions:
+            if session.blocked is not None and session.blocked.kind == "pause":
+                self._desk.unblock(session, NO_REPLY)
+
+    def _end_when_over(self) -> None:
+        if self._until_ns and self._clock.monotonic_ns() >= self._until_ns:
+            self.end()
+
+    def puts_off(self, command: Command, session: Session) -> bool:
+        """Whether the pause in force puts this command off."""
+        if not self._until_ns or DURING_PAUSE in command.traits:
+            return False
+        if not self._writes_only:
+            return True
+        if EXECUTES_QUEUE in command.traits:
+            return any(_is_write(queued) for queued, _ in session.multi or ())
+        return _is_write(command)
+
+    def put_off(self, session: Session) -> None:
+        """Put a session off until the pause ends; its command stays in its backlog."""
+        self._sessions.append(session)
+        self._desk.block(session, Blocked("pause"))
+
+
+def _is_write(command: Command) -> bool:
+    changes_keys = command.kind is Kind.DATA_WRITE and ("write" in command.flags or command.has_keys)
+    return changes_keys or PAUSES_WITH_WRITES in command.traits  # to remember a script changes none

@@ -1,0 +1,41 @@
+"""Every command, data and session: importing this module fills `commands.table.TABLE`."""
+
+from __future__ import annotations
+
+from redraft.commands.all import TABLE
+from redraft.node.commands import (
+    acl,
+    changes,
+    client,
+    cluster,
+    cluster_migration,
+    cluster_slots,
+    command,
+    config,
+    connection,
+    debug,
+    functions,
+    info,
+    membership,
+    memory,
+    migrate,
+    moves,
+    once,
+    peers,
+    pubsub,
+    replicas,
+    scripting,
+    server,
+    slowlog_latency,
+    sync,
+    transactions,
+    wait,
+)
+
+FAMILIES = (
+    acl, changes, client, membership, cluster, cluster_migration, cluster_slots, config, connection, sync, debug,
+    functions, info, command, memory, migrate, moves, slowlog_latency, once, peers, pubsub, replicas, scripting,
+    server, transactions, wait,
+)  # fmt: skip
+
+__all__ = ["FAMILIES", "TABLE"]

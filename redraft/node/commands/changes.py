@@ -1,0 +1,155 @@
+"""The logs' contents, for clients that follow them: REDRAFT CHANGES, and what backups are made of (REDRAFT ENTRIES,
+IMAGE).
+
+Entries are told once they are committed, in their order, each with its index. So whoever goes on behind the last index
+that it has seen gets every change exactly once, whatever crashes meanwhile, and at whichever node it asks.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from redraft.commands import parse
+from redraft.commands.errors import SYNTAX
+from redraft.commands.table import command
+from redraft.errors import CommandError
+from redraft.ids import CONFIG_GROUP, Index
+from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.session_context import SessionContext
+from redraft.node.shards.context import Side
+from redraft.raft.errors import CompactedError
+from redraft.raft.member import RaftNode
+from redraft.raft.messages import Entry, EntryKind
+from redraft.shard import entry as entries
+
+_FLAGS = "noscript no_multi admin"
+MOST_BYTES = 1 << 20
+"""Roughly how much of a log is read for one answer."""
+DEFAULT_COUNT = 1000
+LOOK_NS = 20_000_000
+"""How often the log is polled for a client that waits for a change."""
+MOST_PIECE_BYTES = 4 << 20
+
+
+def _group(node: Side, word: bytes, first: int) -> RaftNode:
+    """This node's member of a group that it has data of. Raises CommandError."""
+    number = parse.integer_in(word, first, len(node.sides), f"ERR the shards are 1 to {len(node.sides)}")
+    if number == CONFIG_GROUP:
+        return node.config.raft
+    shard = node.sides[number - 1].shard
+    if not shard.is_held:
+        raise CommandError(f"ERR this node has nothing of shard {number}: REDRAFT TABLE says who has")
+    return shard.raft
+
+
+def _read(raft: RaftNode, first: int) -> list[Entry]:
+    """Committed entries. Raises CommandError."""
+    try:
+        return raft.committed(Index(first), MOST_BYTES)
+    except CompactedError as error:
+        raise CommandError(f"GONE {error}: begin with a copy (redraft backup, redraft export)") from error
+
+
+def _told(found: list[Entry], count: int) -> list[Any]:
+    """The changes in entries: index, time in Unix ms, and commands, each behind the number of its database."""
+    told: list[Any] = []
+    for entry in found:
+        if entry.kind is EntryKind.NORMAL and entry.data:
+            commands = [[each.database, *each.argv] for each in entries.commands(entry.data)]
+            told.append([entry.index, entries.header(entry.data).time_ms, commands])
+            if len(told) == count:
+                break
+    return told
+
+
+@command(
+    "REDRAFT CHANGES", -5, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="Tell committed writes of a shard, in order",
+)  # fmt: skip
+def changes(context: SessionContext, argv: list[bytes]) -> Any:
+    node, session = context.node.whole, context.session
+    raft = _group(node, argv[2], 1)
+    if argv[3].upper() != b"FROM" or len(argv) % 2 == 0:
+        raise CommandError(SYNTAX)
+    ends = {b"$": raft.commit_index + 1, b"-": raft.first_index}
+    first = ends[argv[4]] if argv[4] in ends else parse.positive(argv[4])
+    options = {name.upper(): parse.positive(value) for name, value in zip(argv[5::2], argv[6::2], strict=True)}
+    if not options.keys() <= {b"COUNT", b"BLOCK"}:
+        raise CommandError(SYNTAX)
+    count = options.get(b"COUNT", DEFAULT_COUNT)
+    found = _read(raft, max(1, first))
+    while found and not any(each.kind is EntryKind.NORMAL and each.data for each in found):
+        first = found[-1].index + 1  # An empty reply means the end of the log, so skip batches without a change.
+        found = _read(raft, first)
+    if b"BLOCK" not in options or (told := _told(found, count)):
+        return _told(found, count)
+    now_ns = node.clock.monotonic_ns()
+    deadline_ns = now_ns + options[b"BLOCK"] * 1_000_000 if options[b"BLOCK"] else None
+    blocked = Blocked("changes", deadline_ns, lambda: node.desk.unblock(session, told))
+    node.desk.block(session, blocked)
+    _look_later(node, session, blocked, raft, Index(max(first, *(each.index + 1 for each in found), 1)), count)
+    return NO_REPLY
+
+
+def _look_later(node: Side, session: Session, blocked: Blocked, raft: RaftNode, first: Index, count: int) -> None:
+    """Poll the log until there is a change."""
+
+    def look() -> None:
+        if session.blocked is not blocked or session.closed:
+            return
+        try:
+            found = _read(raft, first)
+        except CommandError as error:
+            node.desk.unblock(session, error)
+            return
+        if told := _told(found, count):
+            node.desk.unblock(session, told)
+        else:
+            _look_later(node, session, blocked, raft, found[-1].index + 1 if found else first, count)  # type: ignore[arg-type]
+
+    node.desk.timers.at(node.clock.monotonic_ns() + LOOK_NS, look)
+
+
+@command(
+    "REDRAFT ENTRIES", -4, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="For backups: where a group's log begins, committed entries from an index on, as the log has them, and its"
+    " commit index; with BEFORE also the index and the term of the last committed entry before them",
+)  # fmt: skip
+def raw_entries(context: SessionContext, argv: list[bytes]) -> Any:
+    raft = _group(context.node.whole, argv[2], CONFIG_GROUP)
+    if [word.upper() for word in argv[4:]] not in ([], [b"BEFORE"]):
+        raise CommandError(SYNTAX)
+    first = Index(max(1, parse.positive(argv[3])))
+    found = _read(raft, first)
+    told = [msgspec.msgpack.encode(raft.first_conf), msgspec.msgpack.encode(found), raft.commit_index]
+    if argv[4:]:
+        before = raft.committed_before(first)
+        told += [before.index, before.term]
+    return told
+
+
+@command(
+    "REDRAFT IMAGE", 3, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="For backups: keep a copy of a shard's data until this connection ends; what it is of, its files, and the"
+    " slots that have all their keys there",
+)  # fmt: skip
+def image(context: SessionContext, argv: list[bytes]) -> Any:
+    node = context.node.whole
+    _group(node, argv[2], 1)
+    group = node.sides[int(argv[2]) - 1].shard.group
+    node.copier.keep(context.session, group)
+    node.desk.block(context.session, Blocked("copy"))
+    return NO_REPLY
+
+
+@command(
+    "REDRAFT IMAGE-READ", 5, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="For backups: bytes of a file of that copy: <name> <offset> <size>",
+)  # fmt: skip
+def image_read(context: SessionContext, argv: list[bytes]) -> Any:
+    node, size = context.node.whole, min(MOST_PIECE_BYTES, parse.positive(argv[4]))
+    node.copier.read(context.session, argv[2].decode("latin-1"), parse.positive(argv[3]), size)
+    node.desk.block(context.session, Blocked("copy"))
+    return NO_REPLY

@@ -1,0 +1,344 @@
+"""CLUSTER, READONLY, READWRITE, ASKING: the cluster as Redis Cluster's clients know one (Redis: cluster.c).
+
+A shard's leader is the master of its slots, and the nodes that lead nothing are its replicas. A node may lead one shard
+and follow another, and to Redis's clients a node is one or the other: one that they see first as a replica they do not
+ask when all masters are to answer (DBSIZE, SCAN). So it is a master if it leads any. A node's name is made of the
+cluster's id and its own, so every node tells the same. The epoch is Raft's term. What changes a Redis Cluster by hand
+(MEET, ADDSLOTS …) is refused with a word about how it is done here.
+
+What this leaves out: what stands in slots (`cluster_slots`).
+"""
+
+from __future__ import annotations
+
+import hashlib
+from functools import partial
+from typing import Any
+
+from redraft.commands import errors
+from redraft.commands.table import command, container
+from redraft.errors import CommandError
+from redraft.ids import NO_NODE, SLOT_COUNT, NodeId
+from redraft.node.admission.redirect import host_and_port
+from redraft.node.clients.session import NO_REPLY
+from redraft.node.dispatch.forward_request import ForwardedRequest
+from redraft.node.session_context import SessionContext
+from redraft.node.shards.context import Side
+from redraft.resp.reply import OK, Map, Verbatim
+
+_BY_TABLE = "the config table has the only epochs, and counts them by itself: see redraft table"
+_BY_SHARDS = "slots go to another shard by redraft move (REDRAFT MOVE), and redraft rebalance spreads them evenly"
+_OTHERWISE = {
+    "ADDSLOTS": _BY_SHARDS,
+    "ADDSLOTSRANGE": _BY_SHARDS,
+    "BUMPEPOCH": _BY_TABLE,
+    "DELSLOTS": _BY_SHARDS,
+    "DELSLOTSRANGE": _BY_SHARDS,
+    "FLUSHSLOTS": _BY_SHARDS,
+    "FORGET": "a node is taken out by redraft remove, or by redraft replace when another takes its place",
+    "MEET": "a node joins when it is started by redraft server --join",
+    "REPLICATE": "replicas are placed by the cluster, or by redraft replicas (REDRAFT REPLICAS)",
+    "RESET": "a node is taken out by redraft leave, and joins anew on an empty directory",
+    "SET-CONFIG-EPOCH": _BY_TABLE,
+    "SETSLOT": _BY_SHARDS,
+}
+"""The hints for clients that try to change the cluster with Redis Cluster's commands."""
+
+_anyone = partial(command, flags="stale", group="cluster")
+
+container("CLUSTER", -2, group="cluster", since="3.0.0", summary="The cluster as Redis Cluster tells it")
+
+
+def name_of(node: Side, member: NodeId) -> bytes:
+    """A node's name: 40 hexadecimal digits."""
+    return hashlib.sha1(f"{node.cluster.id} {member}".encode()).hexdigest().encode()
+
+
+def _host_and_port(node: Side, member: NodeId) -> tuple[bytes, int]:
+    host, port = host_and_port(node.members.address(member))
+    return host.encode(), port
+
+
+def _members(side: Side) -> list[NodeId]:
+    """A shard's leader, then those of its nodes that lead nothing, as far as their addresses are known. While no leader
+    is reached, all of its nodes, the reachable ones first: cluster clients take a shard without nodes for an error."""
+    leader = side.redirect.reached_leader()
+    masters = {each.shard.raft.leader_id for each in side.sides} - {leader} if leader != NO_NODE else set()
+    members = {*side.members.of_shard(side.shard), leader} - masters - {NO_NODE}
+    known = filter(side.members.address, members)
+    return sorted(known, key=lambda member: (member != leader, not _is_online(side, member), member))
+
+
+def _all_members(node: Side) -> list[NodeId]:
+    """All nodes of all shards whose address is known, the first shard's leader first."""
+    return list(dict.fromkeys(member for side in node.sides for member in _members(side)))
+
+
+def _led(node: Side, member: NodeId) -> list[tuple[int, int]]:
+    """The slots of the shards that a node leads, as ranges."""
+    return [each for side, each in _ranges(node) if side.shard.raft.leader_id == member]
+
+
+def _ranges(node: Side) -> list[tuple[Side, tuple[int, int]]]:
+    """Each range of slots, with the side of its shard, in the order of the shards."""
+    return [(side, each) for side, slots in zip(node.sides, node.slot_map.ranges(), strict=True) for each in slots]
+
+
+def _is_online(node: Side, member: NodeId) -> bool:
+    return member == node.id or node.peers.linked(member)
+
+
+@_anyone("CLUSTER MYID", 2, since="3.0.0", summary="Tell the node's name")
+def myid(context: SessionContext, argv: list[bytes]) -> Any:
+    return name_of(context.node, context.node.id)
+
+
+@_anyone(
+    "CLUSTER MYSHARDID", 2, since="7.2.0", tips=("nondeterministic_output",),
+    summary="Tell the name of the node's shard: of the first one that it leads, or replicates",
+)  # fmt: skip
+def myshardid(context: SessionContext, argv: list[bytes]) -> Any:
+    node = context.node
+    led = [side.shard.group for side in node.sides if side.shard.raft.leader_id == node.id]
+    group = (led or [node.shard.group])[0]
+    return hashlib.sha1(f"{node.cluster.id} shard {group}".encode()).hexdigest().encode()
+
+
+@_anyone(
+    "CLUSTER LINKS", 2, since="7.0.0", summary="Tell the links to and from the other nodes",
+    tips=("nondeterministic_output",),
+)  # fmt: skip
+def links(context: SessionContext, argv: list[bytes]) -> Any:
+    """Each node speaks over the links that it has opened, and listens at the others."""
+    node = context.node
+    peers, incoming = node.peers, node.incoming
+    began_ms = node.now_ms - node.steady_ms
+    found = [(b"from", peer, began_ms + since_ms, b"r") for peer, since_ms in incoming.linked_since_ms().items()]
+    found += [(b"to", peer, peers.linked_since_ms(peer), b"w") for peer in peers.linked_to()]
+    return [
+        Map(
+            [
+                (b"direction", direction),
+                (b"node", name_of(node, peer)),
+                (b"create-time", since_ms),
+                (b"events", events),
+                (b"send-buffer-allocated", 0),
+                (b"send-buffer-used", 0),
+            ]
+        )
+        for direction, peer, since_ms, events in sorted(found, key=lambda link: link[1])
+    ]
+
+
+@_anyone("CLUSTER INFO", 2, since="3.0.0", summary="Tell how the cluster is", tips=("nondeterministic_output",))
+def info(context: SessionContext, argv: list[bytes]) -> Any:
+    node = context.node
+    leaders = [side.redirect.leader() for side in node.sides]
+    served = sum(last + 1 - first for side, (first, last) in _ranges(node) if leaders[side.place] != NO_NODE)
+    wanted = SLOT_COUNT if node.settings.cluster_require_full_coverage else 1
+    epoch = max(side.shard.raft.term for side in node.sides)
+    lines = {
+        "cluster_state": "ok" if served >= wanted else "fail",
+        "cluster_slots_assigned": SLOT_COUNT,
+        "cluster_slots_ok": served,
+        "cluster_slots_pfail": 0,
+        "cluster_slots_fail": SLOT_COUNT - served,
+        "cluster_known_nodes": len(_all_members(node)),
+        "cluster_size": max(1, len({*leaders} - {NO_NODE})),
+        "cluster_current_epoch": epoch,
+        "cluster_my_epoch": epoch,
+        "cluster_stats_messages_sent": 0,
+        "cluster_stats_messages_received": 0,
+        "total_cluster_links_buffer_limit_exceeded": 0,
+    }
+    return Verbatim("txt", "".join(f"{name}:{value}\r\n" for name, value in lines.items()).encode())
+
+
+@_anyone(
+    "CLUSTER SLOTS", 2, since="3.0.0", summary="Tell which nodes have which slots, the leader first",
+    tips=("nondeterministic_output",),
+    history="4.0.0 Tells the nodes' ids; 7.0.0 Tells where else a node can be reached",
+    deprecated="7.0.0 `CLUSTER SHARDS`", traits="awaits_leader",
+)  # fmt: skip
+def slots(context: SessionContext, argv: list[bytes]) -> Any:
+    """Replicas that are not reached are left out, as in Redis: clients that read from replicas would go on asking."""
+    node = context.node
+
+    def told(member: NodeId) -> list[Any]:
+        return [*_host_and_port(node, member), name_of(node, member), Map([])]
+
+    def of_shard(side: Side) -> list[Any]:
+        members = _members(side)
+        return [told(member) for member in members if member == members[0] or _is_online(node, member)]
+
+    return [[first, last, *of_shard(side)] for side, (first, last) in _ranges(node)]
+
+
+@_anyone(
+    "CLUSTER SHARDS", 2, since="7.0.0", summary="Tell the shards: their slots and nodes",
+    tips=("nondeterministic_output",), traits="awaits_leader",
+)  # fmt: skip
+def shards(context: SessionContext, argv: list[bytes]) -> Any:
+    node = context.node
+    return [
+        Map(
+            [
+                (b"slots", [slot for each in slots for slot in each]),
+                (b"nodes", [_shard_node(side, member) for member in _members(side)]),
+            ]
+        )
+        for side, slots in zip(node.sides, node.slot_map.ranges(), strict=True)
+    ]
+
+
+def _shard_node(node: Side, member: NodeId) -> Map:
+    host, port = _host_and_port(node, member)
+    leader = node.shard.raft.leader
+    offset = node.shard.applied.index
+    if leader is not None and member in leader.followers:
+        offset = leader.followers[member].match
+    return Map(
+        [
+            (b"id", name_of(node, member)),
+            (b"port", port),
+            (b"ip", host),
+            (b"endpoint", host),
+            (b"role", b"master" if member == node.shard.raft.leader_id else b"replica"),
+            (b"replication-offset", offset),
+            (b"health", b"online" if _is_online(node, member) else b"fail"),
+        ]
+    )
+
+
+def _line(node: Side, member: NodeId) -> str:
+    """A node as CLUSTER NODES shows it; one that leads nothing is a replica of the first shard's leader."""
+    raft = node.shard.raft
+    host, port = _host_and_port(node, member)
+    leads = _led(node, member)
+    flags = ["myself"] if member == node.id else []
+    flags.append("master" if leads else "slave")
+    if not _is_online(node, member):
+        flags.append("fail")
+    master = "-" if leads or raft.leader_id == NO_NODE else name_of(node, raft.leader_id).decode()
+    link = "connected" if _is_online(node, member) else "disconnected"
+    where = f"{host.decode()}:{port}@{port}"
+    fields = [name_of(node, member).decode(), where, ",".join(flags), master, "0", "0", str(raft.term), link]
+    return " ".join([*fields, *(f"{first}-{last}" for first, last in leads)])
+
+
+@_anyone("CLUSTER NODES", 2, since="3.0.0", summary="Tell the nodes", tips=("nondeterministic_output",))
+def nodes(context: SessionContext, argv: list[bytes]) -> Any:
+    lines = [_line(context.node, member) + "\n" for member in sorted(_all_members(context.node))]
+    return Verbatim("txt", "".join(lines).encode())
+
+
+def _replicas(context: SessionContext, argv: list[bytes]) -> Any:
+    node = context.node
+    by_name = {name_of(node, member): member for member in _all_members(node)}
+    if argv[2] not in by_name:
+        raise CommandError(f"ERR Unknown node {argv[2].decode('latin-1')}")
+    if not _led(node, by_name[argv[2]]):
+        raise CommandError("ERR The specified node is not a master")
+    return [_line(node, member).encode() for member in by_name.values() if not _led(node, member)]
+
+
+for _name, _since in (("REPLICAS", "5.0.0"), ("SLAVES", "3.0.0")):
+    command(
+        f"CLUSTER {_name}", 3, "admin stale", group="cluster", since=_since, summary="Tell the replicas of a master",
+        tips=("nondeterministic_output",), syntax="node-id",
+        deprecated="5.0.0 `CLUSTER REPLICAS`" if _name == "SLAVES" else "",
+    )(_replicas)  # fmt: skip
+
+
+@command(
+    "CLUSTER COUNT-FAILURE-REPORTS", 3, "admin stale", group="cluster", since="3.0.0",
+    summary="Tell how many nodes report that one has failed: 0, since Raft has no such reports",
+    tips=("nondeterministic_output",), syntax="node-id",
+)  # fmt: skip
+def count_failure_reports(context: SessionContext, argv: list[bytes]) -> Any:
+    if argv[2] not in [name_of(context.node, member) for member in _all_members(context.node)]:
+        raise CommandError(f"ERR Unknown node {argv[2].decode('latin-1')}")
+    return 0
+
+
+# Changing.
+
+
+@command(
+    "CLUSTER FAILOVER", -2, "admin stale no_async_loading", group="cluster", since="3.0.0",
+    summary="Have leadership handed over to this node", syntax="options=[FORCE|TAKEOVER]",
+)  # fmt: skip
+def failover(context: SessionContext, argv: list[bytes]) -> Any:
+    node = context.node
+    if context.in_transaction:
+        raise CommandError(errors.NOT_IN_MULTI)
+    if len(argv) > 2:
+        raise CommandError("ERR leadership is not taken by force: without a leader the nodes elect one by themselves")
+    if node.shard.raft.leader is not None:
+        raise CommandError("ERR You should send CLUSTER FAILOVER to a replica")
+    node.forwarding.forward(ForwardedRequest(context.session, [[b"REDRAFT", b"TRANSFER", b"%d" % node.id]]))
+    return NO_REPLY
+
+
+def _refuse(context: SessionContext, argv: list[bytes]) -> Any:
+    name = argv[1].decode().upper()
+    raise CommandError(f"ERR CLUSTER {name} is not how it is done here: {_OTHERWISE[name]}")
+
+
+for _name, _arity, _since, _syntax in (
+    ("ADDSLOTS", -3, "3.0.0", "slot..."),
+    ("ADDSLOTSRANGE", -4, "7.0.0", "{start-slot end-slot}..."),
+    ("BUMPEPOCH", 2, "3.0.0", ""),
+    ("DELSLOTS", -3, "3.0.0", "slot..."),
+    ("DELSLOTSRANGE", -4, "7.0.0", "{start-slot end-slot}..."),
+    ("FLUSHSLOTS", 2, "3.0.0", ""),
+    ("FORGET", 3, "3.0.0", "node-id"),
+    ("MEET", -4, "3.0.0", "ip port [cluster_bus_port]^4.0.0"),
+    ("REPLICATE", 3, "3.0.0", "node-id"),
+    ("RESET", -2, "3.0.0", "[HARD|SOFT]"),
+    ("SET-CONFIG-EPOCH", 3, "3.0.0", "config-epoch"),
+    ("SETSLOT", -4, "3.0.0", "slot subcommand=(IMPORTING node-id|MIGRATING node-id|NODE node-id|STABLE)"),
+):
+    command(
+        f"CLUSTER {_name}", _arity, "admin noscript stale" if _name == "RESET" else "admin stale no_async_loading",
+        group="cluster", since=_since, summary="An error that says how it is done here",
+        tips=("nondeterministic_output",) if _name == "BUMPEPOCH" else (), syntax=_syntax,
+    )(_refuse)  # fmt: skip
+
+
+@command(
+    "CLUSTER SAVECONFIG", 2, "admin stale no_async_loading", group="cluster", since="3.0.0",
+    summary="Do nothing: who is in the cluster is durable",
+)  # fmt: skip
+def saveconfig(context: SessionContext, argv: list[bytes]) -> Any:
+    return OK
+
+
+# The connection.
+
+_CONNECTION = "loading stale fast"
+
+
+@command(
+    "READONLY", 1, _CONNECTION, group="cluster", since="3.0.0", acl="connection",
+    summary="Let a node that does not lead answer this connection's reads from what it has, which may be old",
+)  # fmt: skip
+def readonly(context: SessionContext, argv: list[bytes]) -> Any:
+    context.session.reads_stale = True
+    return OK
+
+
+@command(
+    "READWRITE", 1, _CONNECTION, group="cluster", since="3.0.0", acl="connection", summary="End what READONLY allows"
+)  # fmt: skip
+def readwrite(context: SessionContext, argv: list[bytes]) -> Any:
+    context.session.reads_stale = False
+    return OK
+
+
+@command(
+    "ASKING", 1, "fast", group="cluster", since="3.0.0", acl="connection",
+    summary="Do nothing: no slot is ever between two nodes",
+)  # fmt: skip
+def asking(context: SessionContext, argv: list[bytes]) -> Any:
+    return OK

@@ -1,0 +1,162 @@
+"""CLUSTER MIGRATION: slots are moved as Redis 8.4 has it (Redis: cluster_asm.c), by REDRAFT's moves (node/migration/manager.py).
+
+The node that is asked leads the shard that gets the slots: the first one, if there are several. Any node tells of all
+tasks, and cancels them. A task's id is made of the cluster's id and the move's number, so every node tells the same.
+
+What this leaves out: a task ends by itself, whatever fails, so none is ever `failed`.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Any
+
+from redraft.cluster.slot_moves import CancelMove, EndMove, MoveSlots, SlotMove
+from redraft.commands import errors, parse
+from redraft.commands.table import command
+from redraft.errors import CommandError
+from redraft.ids import NO_NODE, SLOT_COUNT, GroupId
+from redraft.levels import MOVES
+from redraft.node.base.slot_map import place_of
+from redraft.node.commands.cluster import name_of
+from redraft.node.commands.plans import follow_plan
+from redraft.node.session_context import SessionContext
+from redraft.node.shards.context import Side
+from redraft.resp.reply import Map
+from redraft.shard.shard import Shard
+from redraft.slots import in_ranges, ranges_of
+
+_NAME = "cluster|migration"
+_BAD_SLOT = "ERR Invalid or out of range slot"
+_OWNS_ALREADY = "ERR this node is already the owner of the slot range"
+_OF_SEVERAL = "ERR slots belong to different shards: ask for those of one at a time, or say REDRAFT MOVE"
+_UNKNOWN = -1
+"""A time that is not known."""
+
+
+@command(
+    "CLUSTER MIGRATION", -4, "admin stale no_async_loading", group="cluster", since="8.4.0", level=MOVES,
+    summary="Have this node's shard get slots; tell of such moves, and cancel them",
+    complexity="O(N) with N keys in those slots",
+    syntax="subcommand=({IMPORT {start-slot end-slot}...}|{CANCEL tasks=(ID task-id|ALL)}|"
+    "{STATUS tasks=(ID task-id|ALL)})",
+)  # fmt: skip
+def migration(context: SessionContext, argv: list[bytes]) -> Any:
+    word = argv[2].lower()
+    if context.in_transaction and word in (b"import", b"cancel"):
+        raise CommandError(errors.NOT_IN_MULTI)  # they wait for the config group, which EXEC and scripts cannot
+    if word == b"import":
+        return _import(context, argv)
+    if word not in (b"status", b"cancel"):
+        raise CommandError("ERR unknown argument")
+    wanted = _wanted(argv[3:])
+    if word == b"cancel":
+        return _cancel(context, argv, wanted)
+    table = context.node.config.table
+    tasks: list[tuple[int, SlotMove, EndMove | None]] = [(*each, None) for each in table.moves.items()]
+    tasks += [(each.end.move, each.move, each.end) for each in table.ended]
+    tasks.sort(key=lambda task: -task[0])
+    return [_status(context.node, *task) for task in tasks if wanted in (None, _task_id(context.node, task[0]))]
+
+
+def _cancel(context: SessionContext, argv: list[bytes], wanted: bytes | None) -> Any:
+    node = context.node
+
+    def numbers() -> list[int]:
+        return [number for number in node.config.table.moves if wanted in (None, _task_id(node, number))]
+
+    def plan() -> CancelMove | int:
+        return CancelMove(found[-1]) if (found := numbers()) else 0
+
+    def ask(last: CancelMove) -> Any:
+        found = numbers()
+        for number in found[:-1]:
+            node.changes.ask(CancelMove(number), lambda _: None)
+        return node.membership.change_moves(context.session, last, lambda: len(found))
+
+    return follow_plan(context, argv, plan, ask)
+
+
+def _wanted(words: list[bytes]) -> bytes | None:
+    """The id that is asked for; None for all."""
+    kind = words[0].lower()
+    if kind not in (b"id", b"all"):
+        raise CommandError("ERR unknown argument")
+    if len(words) != (2 if kind == b"id" else 1):
+        raise errors.wrong_arity(_NAME)
+    return words[1] if kind == b"id" else None
+
+
+def _import(context: SessionContext, argv: list[bytes]) -> Any:
+    words = argv[3:]
+    if len(words) % 2:
+        raise errors.wrong_arity(_NAME)
+    slots: set[int] = set()
+    numbers = [parse.integer_in(each, 0, SLOT_COUNT - 1, _BAD_SLOT) for each in words]
+    for first, last in zip(numbers[::2], numbers[1::2], strict=True):
+        if first > last:
+            raise CommandError(f"ERR start slot number {first} is greater than end slot number {last}")
+        if twice := slots & {*range(first, last + 1)}:
+            raise CommandError(f"ERR Slot {min(twice)} specified multiple times")
+        slots.update(range(first, last + 1))
+    node = context.node
+    to = next((side.shard.group for side in node.sides if side.shard.raft.leader is not None), None)
+    if to is None:
+        raise CommandError("ERR this node leads no shard: ask one that does, or say REDRAFT MOVE")
+
+    def plan() -> MoveSlots:
+        sources = {group for group, shard in node.config.table.shards.items() if slots & in_ranges(shard.slots)}
+        if sources == {to}:
+            raise CommandError(_OWNS_ALREADY)
+        if len(sources) > 1:
+            raise CommandError(_OF_SEVERAL)
+        return MoveSlots(ranges_of(slots), to)
+
+    def task_id() -> bytes | CommandError:
+        """If some of the slots were on their way already, several moves bring them: the last one stands for all."""
+        table = node.config.table
+        moves = {each.end.move: each.move for each in table.ended} | table.moves
+        numbers = [number for number, move in moves.items() if move.to == to and slots & in_ranges(move.slots)]
+        return _task_id(node, max(numbers)) if numbers else CommandError(_OWNS_ALREADY)
+
+    def ask(change: MoveSlots) -> Any:
+        return node.membership.change_moves(context.session, change, task_id)
+
+    return follow_plan(context, argv, plan, ask)
+
+
+def _task_id(node: Side, number: int) -> bytes:
+    return hashlib.sha1(f"{node.cluster.id} move {number}".encode()).hexdigest().encode()
+
+
+def _maybe_shard(node: Side, group: GroupId) -> Shard | None:
+    """None for a new shard that this node has not made yet."""
+    return node.sides[place_of(group)].shard if place_of(group) < len(node.sides) else None
+
+
+def _status(node: Side, number: int, move: SlotMove, end: EndMove | None) -> Map:
+    """A task, under way or over, in Redis's fields."""
+    source, to = (_maybe_shard(node, group) for group in (move.source, move.to))
+    source_leader, to_leader = (NO_NODE if shard is None else shard.raft.leader_id for shard in (source, to))
+    progress = node.whole.moving.progress.get(number)
+    if end is not None:
+        state = b"completed" if end.is_done else b"canceled"
+        figures = end.attempts - 1, end.began_ms, end.began_ms, end.ended_ms, end.pause_us // 1000
+    else:
+        ownership = source.keyspace.ownership if source is not None and source.is_held else None
+        state = b"handoff" if ownership is not None and number in ownership.leaving else b"accumulate-buffer"
+        began_ms = _UNKNOWN if progress is None else progress.began_ms
+        figures = 0 if progress is None else max(0, progress.attempts - 1), began_ms, began_ms, _UNKNOWN, 0
+    names = b"retries", b"create_time", b"start_time", b"end_time", b"write_pause_ms"
+    return Map(
+        [
+            (b"id", _task_id(node, number)),
+            (b"slots", " ".join(f"{first}-{last}" for first, last in move.slots).encode()),
+            (b"source", name_of(node, source_leader)),
+            (b"dest", name_of(node, to_leader)),
+            (b"operation", b"migrate" if source_leader == node.id else b"import"),
+            (b"state", state),
+            (b"last_error", b"" if progress is None else progress.problem.encode()),
+            *zip(names, figures, strict=True),
+        ]
+    )

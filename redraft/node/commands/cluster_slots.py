@@ -1,0 +1,136 @@
+"""What this node has in the cluster's slots: CLUSTER KEYSLOT, COUNTKEYSINSLOT, GETKEYSINSLOT, SLOT-STATS.
+
+Keys count while they are there for readers; SLOT-STATS, which looks at all, counts what is in memory, as Redis does.
+
+What this leaves out: which nodes have the slots (`cluster_compat`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from functools import partial
+from itertools import islice
+from typing import Any
+
+from redraft.commands import errors, parse
+from redraft.commands.table import command
+from redraft.errors import CommandError
+from redraft.ids import SLOT_COUNT
+from redraft.keyspace.slot_counts import COUNTED_KEYS
+from redraft.node.clients.incremental import Steps
+from redraft.node.session_context import SessionContext
+from redraft.node.shards.context import Side
+from redraft.resp.reply import Map
+from redraft.slots import key_slot
+
+_LAST_SLOT = SLOT_COUNT - 1
+_BAD_LIMIT = "ERR Limit has to lie in between 1 and 16384 (maximum number of slots)."
+
+_METRICS = (b"key-count", b"cpu-usec", b"network-bytes-in", b"network-bytes-out")
+"""The metrics of a slot; all but the first need `cluster-slot-stats-enabled yes`."""
+
+_anyone = partial(command, flags="stale", group="cluster")
+
+
+@_anyone(
+    "CLUSTER KEYSLOT", 3, since="3.0.0", summary="Tell the slot of a key", complexity="O(N) with N bytes",
+    syntax="key:string",
+)  # fmt: skip
+def keyslot(context: SessionContext, argv: list[bytes]) -> Any:
+    return key_slot(argv[2])
+
+
+def _keys_in(context: SessionContext, slot: int) -> Iterator[bytes]:
+    shard = context.node.sides[context.node.slot_map.owners[slot]].shard
+    database = shard.keyspace.databases[0]
+    keys = database.keys_in_slot(slot)
+    return (key for key in keys if database.exists(key, shard.present.hides_until_ms))
+
+
+@_anyone(
+    "CLUSTER COUNTKEYSINSLOT", 3, since="3.0.0", summary="Count the keys that this node has in a slot",
+    complexity="O(N) with N keys in the slot", syntax="slot", traits="after_replies tells_of_data",
+)  # fmt: skip
+def countkeysinslot(context: SessionContext, argv: list[bytes]) -> Any:
+    slot = parse.integer(argv[2])
+    if not 0 <= slot <= _LAST_SLOT:
+        raise CommandError("ERR Invalid slot")
+    return sum(1 for _ in _keys_in(context, slot))
+
+
+@_anyone(
+    "CLUSTER GETKEYSINSLOT", 4, since="3.0.0", summary="Tell keys that this node has in a slot",
+    complexity="O(N) with N keys in the slot", tips=("nondeterministic_output",), syntax="slot count",
+    traits="after_replies tells_of_data",
+)  # fmt: skip
+def getkeysinslot(context: SessionContext, argv: list[bytes]) -> Any:
+    slot, count = parse.integer(argv[2]), parse.integer(argv[3])
+    if not 0 <= slot <= _LAST_SLOT or count < 0:
+        raise CommandError("ERR Invalid slot or number of keys")
+    return list(islice(_keys_in(context, slot), count))
+
+
+@_anyone(
+    "CLUSTER SLOT-STATS", -4, since="8.2.0", summary="Count the keys of many slots, and what they take",
+    complexity="O(N) with N keys in those slots", tips=("nondeterministic_output", "request_policy:all_shards"),
+    syntax="filter=({SLOTSRANGE start-slot end-slot}|{ORDERBY metric [LIMIT limit] [order=ASC|DESC]})",
+    traits="after_replies tells_of_data",
+)  # fmt: skip
+def slot_stats(context: SessionContext, argv: list[bytes]) -> Any:
+    first, last, limit, metric, descends = 0, _LAST_SLOT, SLOT_COUNT, 0, False
+    is_sorted = False
+    how = argv[2].lower()
+    if how == b"slotsrange" and len(argv) == 5:
+        first, last = (parse.integer_in(each, 0, _LAST_SLOT, "ERR Invalid or out of range slot") for each in argv[3:])
+        if first > last:
+            raise CommandError(f"ERR Start slot number {first} is greater than end slot number {last}")
+    elif how == b"orderby":
+        metrics = _METRICS if context.node.settings.cluster_slot_stats_enabled else _METRICS[:1]
+        if argv[3].lower() not in metrics:
+            raise CommandError("ERR Unrecognized sort metric for ORDERBY.")
+        metric, is_sorted = metrics.index(argv[3].lower()), True
+        limit, descends = _limit_and_order(argv[4:])
+    else:
+        raise CommandError(errors.SYNTAX)
+
+    def steps() -> Steps:
+        found = list(enumerate((yield from _figures(context.node, first, last)), first))
+        if is_sorted:
+            found.sort(key=lambda each: -each[1][metric] if descends else each[1][metric])
+        return [[slot, Map(list(zip(_METRICS, figures, strict=False)))] for slot, figures in found[:limit]]
+
+    return context.answer(steps())
+
+
+def _limit_and_order(words: list[bytes]) -> tuple[int, bool]:
+    """How many slots are told, and whether those with the most keys come first."""
+    limit, order = None, None
+    while words:
+        word = words.pop(0).lower()
+        if word == b"limit" and words and limit is None:
+            limit = parse.integer_in(words.pop(0), 1, SLOT_COUNT, _BAD_LIMIT)
+        elif word in (b"asc", b"desc") and order is None:
+            order = word
+        else:
+            raise CommandError(errors.SYNTAX)
+    return limit or SLOT_COUNT, order != b"asc"
+
+
+def _figures(node: Side, first: int, last: int) -> Generator[None, None, list[list[int]]]:
+    """Of each of the slots from one to another, how many keys stand there, and the other metrics where these are
+    counted."""
+    owners = node.slot_map.owners
+    metrics = len(_METRICS) if node.settings.cluster_slot_stats_enabled else 1
+    found = [[0] * metrics for _ in range(first, last + 1)]
+    for place in sorted({*owners[first : last + 1]}):
+        shard = node.sides[place].shard
+        while shard.keyspace.databases[0].count_slots(COUNTED_KEYS):
+            yield
+        for slot, count in shard.keyspace.databases[0].count_by_slot().items():
+            if first <= slot <= last and owners[slot] == place:
+                found[slot - first][0] = count
+        yield
+        for slot, figure in shard.executor.slots.by_slot.items() if shard.executor.slots is not None else ():
+            if first <= slot <= last and owners[slot] == place:
+                found[slot - first][1:] = figure.nanoseconds // 1000, figure.bytes_in, figure.bytes_out
+    return found

@@ -1,0 +1,140 @@
+"""COMMAND: the command table, told to clients (Redis: server.c, commandCommand and its sub-commands)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from redraft.commands import described, errors, key_uses
+from redraft.commands.command import Command
+from redraft.commands.table import command, container
+from redraft.common import glob
+from redraft.errors import CommandError
+from redraft.node.session_context import SessionContext
+from redraft.resp.budget import collect
+from redraft.resp.reply import Map, SetReply, Status
+
+_INVALID_COMMAND = "ERR Invalid command specified"
+_NO_KEYS = "ERR The command has no key arguments"
+_BAD_ARGUMENT_COUNT = "ERR Invalid number of arguments specified for command"
+_UNORDERED = ("nondeterministic_output_order",)
+
+_sub = partial(command, flags="loading stale", group="server", acl="connection")
+
+
+def _all(context: SessionContext) -> Iterator[Command]:
+    """Of REDRAFT's sub-commands, only those with keys (ONCE) are listed: clients for Redis Cluster look here whether
+    there are any. The rest is for people, and for nodes."""
+    for declared in context.node.table:
+        if declared.name == "redraft":
+            named = {word: sub for word, sub in declared.subcommands.items() if sub.has_keys and not sub.internal}
+            declared = replace(declared, subcommands=named)
+        yield declared
+
+
+def public_commands(context: SessionContext) -> Iterator[Command]:
+    """Every command that clients may know of, and the sub-commands of each behind it."""
+    for declared in _all(context):
+        yield declared
+        yield from declared.public_subcommands()
+
+
+def command_(context: SessionContext, argv: list[bytes]) -> Any:
+    """COMMAND without a sub-command."""
+    return [described.entry(declared) for declared in _all(context)]
+
+
+container(
+    "COMMAND", -1, "loading stale", group="server", since="2.8.13", acl="connection",
+    summary="Tell about all commands", handler=command_, tips=_UNORDERED,
+)  # fmt: skip
+
+
+@_sub("COMMAND COUNT", 2, since="2.8.13", summary="Count the commands")
+def count(context: SessionContext, argv: list[bytes]) -> Any:
+    return sum(1 for _ in _all(context))
+
+
+@_sub(
+    "COMMAND INFO", -2, since="2.8.13", summary="Tell about the named commands, or all", tips=_UNORDERED,
+    syntax="[command-name...]", history="7.0.0 Without a name it tells about all commands",
+)  # fmt: skip
+def info(context: SessionContext, argv: list[bytes]) -> Any:
+    if len(argv) == 2:
+        return command_(context, argv)
+    found = [context.node.table.find(name) for name in argv[2:]]
+    entries = {declared: described.entry(declared) for declared in set(found) if declared is not None}
+    return collect(context.node.limits.replies, (declared and entries[declared] for declared in found))
+
+
+@_sub(
+    "COMMAND DOCS", -2, since="7.0.0", summary="Explain the named commands, or all", tips=_UNORDERED,
+    syntax="[command-name...]",
+)  # fmt: skip
+def docs(context: SessionContext, argv: list[bytes]) -> Any:
+    if len(argv) == 2:
+        wanted = list(_all(context))
+    else:
+        wanted = [declared for name in argv[2:] if (declared := context.node.table.find(name)) is not None]
+    entries = {declared: (declared.name.encode(), described.documentation(declared)) for declared in set(wanted)}
+    return Map(collect(context.node.limits.replies, map(entries.get, wanted)))
+
+
+@_sub(
+    "COMMAND LIST", -2, since="7.0.0", summary="List the names of commands", tips=_UNORDERED,
+    syntax="filterby=[FILTERBY (MODULE module-name|ACLCAT category|PATTERN pattern)]",
+)  # fmt: skip
+def list_(context: SessionContext, argv: list[bytes]) -> Any:
+    every = list(public_commands(context))
+    if len(argv) == 2:
+        return [declared.name.encode() for declared in every]
+    if len(argv) != 5 or argv[2].lower() != b"filterby":
+        raise CommandError(errors.SYNTAX)
+    kind, argument = argv[3].lower(), argv[4]
+    if kind == b"module":
+        return []
+    if kind == b"aclcat":
+        wanted = argument.decode("latin-1").lower()
+        return [declared.name.encode() for declared in every if wanted in declared.acl_categories()]
+    if kind == b"pattern":
+        matches = glob.matcher(argument.lower())
+        return [declared.name.encode() for declared in every if matches(declared.name.encode())]
+    raise CommandError(errors.SYNTAX)
+
+
+@_sub("COMMAND GETKEYS", -4, since="2.8.13", summary="Tell the keys of a whole command line")
+def getkeys(context: SessionContext, argv: list[bytes]) -> Any:
+    _, words, positions = _keys_of(context, argv)
+    return [words[position] for position in positions]
+
+
+@_sub("COMMAND GETKEYSANDFLAGS", -4, since="7.0.0", summary="Tell the keys of a whole command line and their use")
+def getkeysandflags(context: SessionContext, argv: list[bytes]) -> Any:
+    declared, words, positions = _keys_of(context, argv)
+    uses = key_uses.uses(declared, words)
+    return [
+        [words[position], SetReply([Status(flag.encode()) for flag in uses[-1 if number else 0]])]
+        for number, position in enumerate(positions)
+    ]
+
+
+def _keys_of(context: SessionContext, argv: list[bytes]) -> tuple[Command, list[bytes], list[int]]:
+    words = argv[2:]
+    table = context.node.table
+    declared = table.maybe_get(words[0])
+    if declared is not None and declared.subcommands and len(words) > 1:
+        declared = declared.subcommands.get(words[1].lower())
+    if declared is None:
+        raise CommandError(_INVALID_COMMAND)
+    if not declared.has_keys:
+        raise CommandError(_NO_KEYS)
+    if not declared.accepts(len(words)):
+        raise CommandError(_BAD_ARGUMENT_COUNT)
+    try:
+        return declared, words, declared.key_positions(words)
+    except CommandError:
+        if "no_mandatory_keys" in declared.flags:
+            return declared, words, []
+        raise

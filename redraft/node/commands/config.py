@@ -1,0 +1,93 @@
+"""CONFIG: the settings while the node runs (Redis: config.c)."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+
+from redraft.commands import errors
+from redraft.commands.table import command, container
+from redraft.config.options import BY_NAME
+from redraft.config.scalar_types import Secret
+from redraft.errors import CommandError
+from redraft.node.base.shared_config import ConfigRequest, RewriteConfig, SetConfig
+from redraft.node.clients.session import NO_REPLY, Blocked
+from redraft.node.session_context import SessionContext
+from redraft.node.shards.context import Side
+from redraft.resp.reply import OK, Map
+
+log = logging.getLogger("redraft.node")
+
+_sub = partial(command, flags="admin noscript loading stale", group="server", traits="in_place")
+
+container("CONFIG", -2, group="server", since="2.0.0", summary="Settings while the node runs")
+
+
+@_sub(
+    "CONFIG GET", -3, since="2.0.0", summary="Tell the settings whose names match", syntax="{parameter}...",
+    history="7.0.0 Takes several patterns",
+)  # fmt: skip
+def get(context: SessionContext, argv: list[bytes]) -> Any:
+    found = context.node.settings.get(argv[2:])
+    return Map([(name.encode(), os.fsencode(value)) for name, value in found])
+
+
+def _passwords(argv: list[bytes]) -> Iterator[int]:
+    for position in range(2, len(argv), 2):
+        option = BY_NAME.get(argv[position].decode("latin-1").lower())
+        if option is not None and isinstance(option.kind, Secret):
+            yield position + 1
+
+
+@_sub(
+    "CONFIG SET", -4, since="2.0.0", summary="Change settings: all of them or none",
+    tips=("request_policy:all_nodes", "response_policy:all_succeeded"), syntax="{parameter value}...",
+    history="7.0.0 Takes several options", secrets=_passwords,
+)  # fmt: skip
+def set_(context: SessionContext, argv: list[bytes]) -> Any:
+    if len(argv) % 2:
+        raise CommandError(errors.SYNTAX)
+    return _execute(context, SetConfig(list(zip(argv[2::2], argv[3::2], strict=True))))
+
+
+@_sub("CONFIG RESETSTAT", 2, since="2.0.0", summary="Let INFO count anew")
+def resetstat(context: SessionContext, argv: list[bytes]) -> Any:
+    context.node.observer.reset_statistics()
+    return OK
+
+
+@_sub("CONFIG REWRITE", 2, since="2.8.0", summary="Make the configuration file say the present settings")
+def rewrite(context: SessionContext, argv: list[bytes]) -> Any:
+    return _execute(context, RewriteConfig())
+
+
+def _execute(context: SessionContext, request: ConfigRequest) -> Any:
+    """Execute a request in this process, or with `--processes` in all of them."""
+    node, session = context.node.whole, context.session
+    settings, shared = node.settings, node.shared_config
+    if shared is not None and not context.in_transaction:
+        shared.submit(request, lambda error: node.desk.unblock(session, error or _succeeded(node, request)))
+        node.desk.block(session, Blocked("config"))
+        return NO_REPLY
+    if shared is not None:
+        shared.execute(request)
+    elif isinstance(request, SetConfig):
+        settings.set_many(request.pairs)
+    else:
+        settings.rewrite()
+    return _succeeded(node, request)
+
+
+def _succeeded(node: Side, request: ConfigRequest) -> Any:
+    """Act on a request that can no longer be rolled back; return the reply."""
+    if isinstance(request, SetConfig):
+        named = {name.decode("latin-1").lower() for name, _ in request.pairs}
+        if "maxmemory-policy" in named:
+            node.eviction_hold.on_policy_set()
+        for name, reason in node.settings.ignored():
+            if name in named:
+                log.warning("%s has no effect: %s", name, reason)
+    return OK

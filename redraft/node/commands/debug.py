@@ -1,0 +1,326 @@
+"""DEBUG: the forms that test suites call (Redis: debug.c).
+
+What would crash the process (SEGFAULT, PANIC …) or shows the inside of Redis's allocator is not offered.
+Subcommands that inspect data read this node's replicas and are never forwarded.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from redraft.commands import errors, objects, parse
+from redraft.commands.table import command, container
+from redraft.common import glob
+from redraft.config import scalar_types
+from redraft.errors import CommandError
+from redraft.keyspace.database import Database
+from redraft.node.base.slot_map import SHUT
+from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.session_context import SessionContext
+from redraft.node.shards.context import Side
+from redraft.resp.reply import (
+    NIL_ARRAY,
+    OK,
+    Attribute,
+    BigNumber,
+    Map,
+    Preceded,
+    Push,
+    SetReply,
+    Status,
+    Verbatim,
+)
+from redraft.slots import key_slot
+from redraft.values import codec
+from redraft.values.value import AnyValue
+
+log = logging.getLogger("redraft.node")
+
+LONGEST_SLEEP_S = 86_400.0
+LARGEST_PACKED_BYTES = (1 << 32) - (1 << 20)
+"""Redis's bound of `quicklist-packed-threshold`."""
+
+_sub = partial(
+    command,
+    flags="admin noscript loading stale",
+    group="server",
+    since="1.0.0",
+    enabled_by="enable-debug-command",
+    traits="in_place",
+)
+_blocking = partial(_sub, flags="admin noscript loading stale no_multi")
+"""Declares what blocks its session: a transaction could not wait for it."""
+
+container(
+    "DEBUG",
+    -2,
+    "admin noscript loading stale",
+    group="server",
+    since="1.0.0",
+    summary="For tests of clients and servers",
+)
+
+
+@_sub("DEBUG SLEEP", 3, summary="Serve nobody for some seconds")
+def sleep(context: SessionContext, argv: list[bytes]) -> Any:
+    node, session = context.node, context.session
+    took_ns = _sleep_ns(argv)
+
+    def on_wake() -> None:
+        _has_slept(node, session, argv, took_ns)
+        node.desk.unblock(session, OK)
+
+    if context.in_transaction:  # which has slept before it began, see `sleep_first`
+        _has_slept(node, session, argv, took_ns)
+        return OK
+    _fall_asleep(node, session, took_ns, on_wake)
+    return NO_REPLY
+
+
+def sleep_first(node: Side, session: Session, then: Callable[[], None]) -> bool:
+    """Sleep for as long as the transaction's DEBUG SLEEPs add up to, then call `then`. Returns False if it has none.
+    (Nobody else is served meanwhile, so nobody sees when the rest of it is done.)"""
+    took_ns = 0
+    for queued, argv in session.multi or ():
+        if queued.name == "debug|sleep":
+            with suppress(CommandError):
+                took_ns += _sleep_ns(argv)
+    if took_ns:
+        _fall_asleep(node, session, took_ns, then)
+    return took_ns > 0
+
+
+def _sleep_ns(argv: list[bytes]) -> int:
+    return int(min(max(parse.floating(argv[2]), 0.0), LONGEST_SLEEP_S) * 1e9)
+
+
+def _fall_asleep(node: Side, session: Session, took_ns: int, on_wake: Callable[[], None]) -> None:
+    node.pause.begin(took_ns // 1_000_000, writes_only=False)
+    node.desk.block(session, Blocked("sleep", deadline_ns=node.clock.monotonic_ns() + took_ns, on_timeout=on_wake))
+
+
+def _has_slept(node: Side, session: Session, argv: list[bytes], took_ns: int) -> None:
+    sleeping = node.table.find(b"debug|sleep")
+    assert sleeping is not None
+    if took_ns >= node.observer.slow_ns:
+        node.observer.on_slow(session, sleeping, argv, took_ns)
+
+
+def _has_replica(side: Side) -> bool:
+    return side.loading or side.shard.is_held
+
+
+def _locate(context: SessionContext, key: bytes) -> tuple[Database, int]:
+    """The session's database in the local replica of a key's shard, and that shard's time in ms."""
+    node = context.node.whole
+    place = 0 if node.switch is None else node.slot_map.places[key_slot(key)]
+    if place == SHUT:
+        raise CommandError("TRYAGAIN the key's slot is being migrated")
+    side = node.sides[place]
+    if not _has_replica(side):
+        raise CommandError(f"ERR this node has no replica of shard {place + 1}; send DEBUG to a node that has one")
+    side.visit()  # Updates an idle shard's time.
+    database = side.shard.keyspace.maybe_database(context.session.database)
+    if database is None:
+        raise CommandError(errors.DB_INDEX_OUT_OF_RANGE)
+    return database, side.state_ms
+
+
+def _value(context: SessionContext, key: bytes) -> AnyValue:
+    database, now_ms = _locate(context, key)
+    value = database.get(key, now_ms)
+    if value is None:
+        raise CommandError(errors.NO_SUCH_KEY)
+    return value
+
+
+@_sub("DEBUG OBJECT", 3, summary="Tell about a key's value")
+def object_(context: SessionContext, argv: list[bytes]) -> Any:
+    value = _value(context, argv[2])
+    size = len(codec.encode(value, None)) - 1
+    return Status(
+        b"Value at:0x%x refcount:%d encoding:%b serializedlength:%d lru:0 lru_seconds_idle:0"
+        % (id(value), objects.refcount(value), objects.encoding(value), size)
+    )
+
+
+@_blocking("DEBUG RELOAD", -2, summary="Write the memtable to disk and read it back")
+def reload(context: SessionContext, argv: list[bytes]) -> Any:
+    if any(word.lower() not in (b"nosave", b"noflush", b"merge") for word in argv[2:]):
+        raise CommandError("ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options.")
+    return _reload(context)
+
+
+@_blocking("DEBUG LOADAOF", 2, summary="Write the memtable to disk and read it back")
+def loadaof(context: SessionContext, argv: list[bytes]) -> Any:
+    return _reload(context)
+
+
+def _reload(context: SessionContext) -> Any:
+    node, session = context.node, context.session
+    pending = list(filter(_has_replica, node.sides))
+    if not pending:
+        return OK
+
+    def flush_next() -> None:
+        pending[-1].stir()
+        pending[-1].flusher.request(on_flushed)
+
+    def on_flushed() -> None:
+        if not _has_replica(pending[-1]) or pending[-1].replica.reload_keyspace():
+            pending.pop()
+        if pending:
+            flush_next()
+        else:
+            node.desk.unblock(session, OK)
+
+    node.desk.block(session, Blocked("reload"))
+    flush_next()
+    return NO_REPLY
+
+
+@_sub("DEBUG SET-ACTIVE-EXPIRE", 3, summary="Have due keys removed by themselves (1) or only by writes (0)")
+def set_active_expire(context: SessionContext, argv: list[bytes]) -> Any:
+    context.node.settings.set_many([(b"active-expire", b"yes" if parse.integer(argv[2]) else b"no")])
+    return OK
+
+
+@_sub("DEBUG DIGEST", 2, summary="A checksum of all keys and values; equal for equal data")
+def digest(context: SessionContext, argv: list[bytes]) -> Any:
+    whole = hashlib.sha1(usedforsecurity=False)
+    is_empty = True
+    for side in filter(_has_replica, context.node.sides):
+        side.visit()  # Updates an idle shard's time.
+        for number, database in side.shard.keyspace.databases.items():
+            for key in database.keys_from(b""):
+                if database.exists(key, side.state_ms):
+                    whole.update(b"%d %d " % (number, len(key)) + key + _record(database, key))
+                    is_empty = False
+    return Status(b"0" * 40 if is_empty else whole.hexdigest().encode())
+
+
+@_sub("DEBUG DIGEST-VALUE", -2, summary="Checksums of the values of keys")
+def digest_value(context: SessionContext, argv: list[bytes]) -> Any:
+    return [_digest_value(context, key) for key in argv[2:]]
+
+
+def _digest_value(context: SessionContext, key: bytes) -> Status:
+    database, now_ms = _locate(context, key)
+    if not database.exists(key, now_ms):
+        return Status(b"0" * 40)
+    return Status(hashlib.sha1(_record(database, key), usedforsecurity=False).hexdigest().encode())
+
+
+def _record(database: Database, key: bytes) -> bytes:
+    value = database.peek(key)
+    assert value is not None
+    plain = bytes(value) if isinstance(value, bytearray) else value
+    return codec.encode(plain, database.deadline(key))
+
+
+@_sub("DEBUG LISTPACK", 3, summary="Tell whether Redis would hold a key's value in a listpack")
+def listpack(context: SessionContext, argv: list[bytes]) -> Any:
+    value = _value(context, argv[2])
+    if objects.encoding(value) != b"listpack":
+        raise CommandError("ERR Not a listpack encoded object.")
+    return Status(b"Listpack structure printed on stdout")
+
+
+@_sub("DEBUG HTSTATS", -3, summary="Count the keys of a database, and those with a time to live")
+def htstats(context: SessionContext, argv: list[bytes]) -> Any:
+    number = parse.integer(argv[2])
+    if not 0 <= number < context.node.databases():
+        raise CommandError("ERR Out of range database")
+    keyspaces = [side.shard.keyspace for side in context.node.sides if _has_replica(side)]
+    databases = [each.databases[number] for each in keyspaces if number in each.databases]
+    text = (
+        f"[Dictionary HT]\n number of elements: {sum(map(len, databases))}\n"
+        f"[Expires HT]\n number of elements: {sum(len(each.deadlines) for each in databases)}\n"
+    )
+    return Verbatim("txt", text.encode())
+
+
+@_sub("DEBUG SET-DISABLE-DENY-SCRIPTS", 3, summary="Let scripts call commands for administrators (1) or not (0)")
+def set_disable_deny_scripts(context: SessionContext, argv: list[bytes]) -> Any:
+    if not context.node.settings.enable_debug_command:  # it weakens the script sandbox, so it is opt-in
+        raise CommandError(errors.NOT_ENABLED.format(name="DEBUG", option="enable-debug-command"))
+    for side in context.node.sides:
+        side.scripts.call_admin(yes=argv[2] != b"0")
+    return OK
+
+
+# What would change something inside Redis that is not there: accepted, since suites set it and then test what they see.
+
+
+@_sub("DEBUG JMAP", 2, summary="Nothing: there is no map of memory to be written")
+@_sub("DEBUG CHANGE-REPL-ID", 2, summary="Nothing: a node's history is told by its log, not by an id")
+def accept(context: SessionContext, argv: list[bytes]) -> Any:
+    return OK
+
+
+@_sub("DEBUG QUICKLIST-PACKED-THRESHOLD", 3, summary="Nothing: lists have no packed nodes")
+def quicklist_packed_threshold(context: SessionContext, argv: list[bytes]) -> Any:
+    size = scalar_types.parse_memory(argv[2].decode("latin-1"))
+    if size is None or size > LARGEST_PACKED_BYTES:
+        raise CommandError("ERR argument must be a memory value bigger than 1 and smaller than 4gb")
+    return OK
+
+
+@_sub("DEBUG REPLYBUFFER", 4, summary="Nothing: replies have no buffer of a fixed size")
+def replybuffer(context: SessionContext, argv: list[bytes]) -> Any:
+    if argv[2].lower() not in (b"peak-reset-time", b"resizing"):
+        raise errors.wrong_subcommand(argv)
+    return OK
+
+
+@_sub("DEBUG STRINGMATCH-LEN", 4, summary="Match a string of `a` of the given length against a pattern")
+def stringmatch_len(context: SessionContext, argv: list[bytes]) -> Any:
+    length = parse.integer_in(argv[2], 0, 1 << 24, errors.OUT_OF_RANGE)
+    return int(bool(glob.matcher(argv[3])(b"a" * length)))
+
+
+@_sub("DEBUG ERROR", 3, summary="Answer the given error")
+def error(context: SessionContext, argv: list[bytes]) -> Any:
+    raise CommandError(argv[2].decode("latin-1"))
+
+
+@_sub("DEBUG LOG", 3, summary="Write a line into the log")
+def log_(context: SessionContext, argv: list[bytes]) -> Any:
+    log.warning("DEBUG LOG: %s", argv[2].decode("utf-8", "backslashreplace"))
+    return OK
+
+
+@_sub("DEBUG PROTOCOL", 3, summary="Answer a value of the named type of the protocol")
+def protocol(context: SessionContext, argv: list[bytes]) -> Any:
+    kind = argv[2].lower().decode("latin-1")
+    if kind not in _PROTOCOL:
+        raise CommandError(
+            "ERR Wrong protocol type name. Please use one of the following: "
+            "string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false"
+        )
+    if kind == "push" and context.session.protocol < 3:
+        raise CommandError("ERR RESP2 is not supported by this command")
+    return _PROTOCOL[kind]
+
+
+_PROTOCOL: dict[str, Any] = {
+    "string": b"Hello World",
+    "integer": 12345,
+    "double": 3.141,
+    "null": None,
+    "nullarray": NIL_ARRAY,
+    "array": [0, 1, 2],
+    "set": SetReply([0, 1, 2]),
+    "map": Map([(0, False), (1, True), (2, False)]),
+    "bignum": BigNumber(1234567999999999999999999999999999999),
+    "verbatim": Verbatim("txt", b"This is a verbatim\nstring"),
+    "attrib": Preceded(Attribute([(b"key-popularity", [b"key:123", 90])]), b"Some real reply following the attribute"),
+    "push": Preceded(Push([b"server-cpu-usage", 42]), b"Some real reply following the push reply"),
+    "true": True,
+    "false": False,
+}

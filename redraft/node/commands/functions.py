@@ -1,0 +1,182 @@
+"""Functions: FCALL, FUNCTION and their kin (Redis: functions.c)."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from redraft.commands import errors
+from redraft.commands.context import Context
+from redraft.commands.key_finders import numkeys_at
+from redraft.commands.table import command, container
+from redraft.common.glob import matcher
+from redraft.errors import CommandError
+from redraft.levels import SCRIPTS
+from redraft.node.commands.scripting import CALLED, KEYS, check_flush_mode, kill_script, scripts_of
+from redraft.node.session_context import SessionContext
+from redraft.rdb import functions as payloads
+from redraft.rdb.errors import PayloadError
+from redraft.resp.reply import OK, Map, SetReply, Status
+from redraft.shard.speculation import Trial
+
+_EVERY_SHARD = ("request_policy:all_shards", "response_policy:all_succeeded")
+_ONE_SUCCEEDS = ("request_policy:all_shards", "response_policy:one_succeeded")
+_POLICIES = (b"flush", b"append", b"replace")
+
+_function = partial(command, group="scripting", since="7.0.0", acl="scripting")
+_call = partial(
+    _function, complexity="Depends on the function that is executed.", level=SCRIPTS, find_keys=numkeys_at(2, least=0),
+    syntax="function numkeys [key...] [arg...]",
+)  # fmt: skip
+
+
+def fcall_run(trial: Trial, argvs: list[list[bytes]]) -> list[Any] | None:
+    """FCALLs in a row."""
+    return scripts_of(trial).call_series(trial, argvs)
+
+
+@_call(
+    "FCALL", -3, CALLED, summary="Call a function", access=f"RW access update:{KEYS}RW and UPDATE", traits="tried",
+    run=fcall_run,
+)  # fmt: skip
+def fcall(trial: Trial, argv: list[bytes]) -> Any:
+    return scripts_of(trial).call(trial, argv)
+
+
+@_call(
+    "FCALL_RO", -3, f"readonly {CALLED}", summary="Call a function that only reads",
+    access=f"RO access:{KEYS}RO and ACCESS", traits="walks_keys",
+)  # fmt: skip
+def fcall_ro(context: Context, argv: list[bytes]) -> Any:
+    return context.scripts.call_reading(context, argv)
+
+
+container(
+    "FUNCTION", -2, group="scripting", since="7.0.0", summary="Libraries of functions", help_since="7.0.0",
+    help_acl="scripting",
+)  # fmt: skip
+
+
+@_function(
+    "FUNCTION LOAD", -3, "write denyoom noscript", summary="Load a library", tips=_EVERY_SHARD, level=SCRIPTS,
+    complexity="O(1) (considering compilation time is redundant)", syntax="[REPLACE] function-code",
+    traits="tried not_twice",
+)  # fmt: skip
+def function_load(trial: Trial, argv: list[bytes]) -> Any:
+    for word in argv[2:-1]:
+        if word.lower() != b"replace":
+            raise CommandError(f"ERR Unknown option given: {errors.printable(word)}")
+    return scripts_of(trial).functions.load(trial, argv[-1], replaces=len(argv) > 3).encode()
+
+
+@_function(
+    "FUNCTION RESTORE", -3, "write denyoom noscript", summary="Load the libraries of a payload", tips=_EVERY_SHARD,
+    complexity="O(N) where N is the number of functions on the payload", level=SCRIPTS,
+    traits="tried not_twice", syntax="serialized-value policy=[FLUSH|APPEND|REPLACE]",
+)  # fmt: skip
+def function_restore(trial: Trial, argv: list[bytes]) -> Any:
+    if len(argv) > 4:
+        raise errors.wrong_subcommand(argv)
+    policy = argv[3].lower() if len(argv) == 4 else b"append"
+    if policy not in _POLICIES:
+        raise CommandError("ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
+    try:
+        codes = payloads.load(argv[2])
+    except PayloadError as error:
+        raise CommandError("ERR DUMP payload version or checksum are wrong") from error
+    scripts_of(trial).functions.restore(trial, codes, flushes=policy == b"flush", replaces=policy == b"replace")
+    return OK
+
+
+@_function(
+    "FUNCTION DELETE", 3, "write noscript", summary="Delete a library", tips=_EVERY_SHARD, syntax="library-name",
+    traits="tried not_twice",
+)  # fmt: skip
+def function_delete(trial: Trial, argv: list[bytes]) -> Any:
+    if argv[2].decode("latin-1") not in trial.keyspace.library.functions:
+        raise CommandError("ERR Library not found")
+    trial.record([b"REDRAFT", b"UNLOAD", argv[2]])
+    return OK
+
+
+@_function(
+    "FUNCTION FLUSH", -2, "write noscript", summary="Delete all libraries", tips=_EVERY_SHARD, traits="tried",
+    complexity="O(N) where N is the number of functions deleted", syntax="async=[ASYNC|SYNC]",
+)  # fmt: skip
+def function_flush(trial: Trial, argv: list[bytes]) -> Any:
+    # (Versions without functions have logged it as it is. There were none, so it does nothing when it is read.)
+    if len(argv) > 3:
+        raise errors.wrong_subcommand(argv)
+    check_flush_mode(argv, "ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
+    if names := list(trial.keyspace.library.functions):
+        trial.record([b"REDRAFT", b"UNLOAD", *(name.encode("latin-1") for name in names)])
+    return OK
+
+
+@_function(
+    "FUNCTION LIST", -2, "noscript", summary="List the libraries", tips=("nondeterministic_output_order",),
+    complexity="O(N) where N is the number of functions", syntax="[LIBRARYNAME library-name-pattern] [WITHCODE]",
+    traits="for_leader",
+)  # fmt: skip
+def function_list(context: SessionContext, argv: list[bytes]) -> Any:
+    with_code, matches = False, None
+    words = iter(argv[2:])
+    for word in words:
+        if word.lower() == b"withcode" and not with_code:
+            with_code = True
+        elif word.lower() == b"libraryname" and matches is None:
+            pattern = next(words, None)
+            if pattern is None:
+                raise CommandError("ERR library name argument was not given")
+            matches = matcher(pattern.lower())
+        else:
+            raise CommandError(f"ERR Unknown argument {errors.printable(word)}")
+    found = []
+    for library in context.node.scripts.functions.libraries(context.node.shard.keyspace.library):
+        name = library.name.encode("latin-1")
+        if matches is not None and not matches(name.lower()):
+            continue
+        functions = [
+            Map([
+                (b"name", each.name.encode("latin-1")),
+                (b"description", None if each.description is None else each.description.encode("latin-1")),
+                (b"flags", SetReply([Status(flag.encode()) for flag in sorted(each.flags)])),
+            ])
+            for each in library.functions
+        ]  # fmt: skip
+        told = [(b"library_name", name), (b"engine", b"LUA"), (b"functions", functions)]
+        found.append(Map([*told, (b"library_code", library.source)] if with_code else told))
+    return found
+
+
+@_function(
+    "FUNCTION DUMP", 2, "noscript", summary="Answer all libraries as a payload", traits="for_leader",
+    complexity="O(N) where N is the number of functions",
+)  # fmt: skip
+def function_dump(context: SessionContext, argv: list[bytes]) -> Any:
+    return payloads.dump(list(context.node.shard.keyspace.library.functions.values()))
+
+
+@_function(
+    "FUNCTION STATS", 2, "noscript allow_busy", summary="Tell what function runs, and how many there are",
+    tips=("nondeterministic_output", "request_policy:all_shards", "response_policy:special"),
+)  # fmt: skip
+def function_stats(context: SessionContext, argv: list[bytes]) -> Any:
+    node = context.node
+    running = node.busy.running()
+    libraries = node.scripts.functions.libraries(node.shard.keyspace.library)
+    functions = sum(len(each.functions) for each in libraries)
+    counts = Map([(b"libraries_count", len(libraries)), (b"functions_count", functions)])
+    return Map([(b"running_script", running), (b"engines", Map([(b"LUA", counts)]))])
+
+
+@_function(
+    "FUNCTION KILL",
+    2,
+    "noscript allow_busy",
+    summary="End the function that runs",
+    tips=_ONE_SUCCEEDS,
+    traits="for_leader",
+)
+def function_kill(context: SessionContext, argv: list[bytes]) -> Any:
+    return kill_script(context, argv, is_function=True)

@@ -1,0 +1,396 @@
+"""INFO: the node in figures, in Redis's sections and three of its own: `raft`, `shards`, `storage` (Redis: server.c).
+
+A section is a function that gives its lines, in Redis's order, with fields of redraft's own behind them. What Redis has
+and redraft has not (forks, replication buffers) is reported as 0.
+"""
+
+from __future__ import annotations
+
+import platform
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from redraft import __version__
+from redraft.commands.table import command
+from redraft.keyspace.database import Database
+from redraft.node.admission.redirect import host_and_port
+from redraft.node.clients.client_info import SESSION_BYTES
+from redraft.node.clients.session import Session
+from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD
+from redraft.node.commands.connection import REDIS_VERSION
+from redraft.node.replica.flusher import Phase
+from redraft.node.session_context import SessionContext
+from redraft.node.shards.context import Side
+from redraft.node.stats.command_stats import commandstats, latencystats
+from redraft.node.stats.counters import TICK_BUCKETS
+from redraft.node.status import info_sections
+from redraft.resp.reply import Verbatim
+from redraft.shard.lookups import Lookups
+
+Lines = dict[str, Any]
+DEFAULT_EXCEPT = ("commandstats", "latencystats")
+"""Sections that only `INFO all` and `INFO everything` show."""
+TTLS_DRAWN = 32
+
+
+@command(
+    "INFO", -1, "loading stale", group="server", since="1.0.0", acl="dangerous",
+    summary="Tell about the node: all default sections, or the named ones",
+    tips=("nondeterministic_output", "request_policy:all_shards", "response_policy:special"), syntax="[section...]",
+    history="7.0.0 Takes several sections", traits="in_place tells_of_data",
+)  # fmt: skip
+def info(context: SessionContext, argv: list[bytes]) -> Any:
+    asked = {word.lower().decode("latin-1") for word in argv[1:]} or {"default"}
+    wanted = {name for name in SECTIONS if name in asked}
+    if asked & {"all", "everything"}:
+        wanted = set(SECTIONS)
+    elif "default" in asked:
+        wanted |= {name for name in SECTIONS if name not in DEFAULT_EXCEPT}
+    parts = []
+    for name, (title, section) in SECTIONS.items():
+        if name in wanted:
+            lines = "".join(f"{field}:{value}\r\n" for field, value in section(context.node).items())
+            parts.append(f"# {title}\r\n{lines}")
+    return Verbatim("txt", "\r\n".join(parts).encode())
+
+
+def human(size: float) -> str:
+    """Bytes for people, as Redis writes them (util.c, bytesToHuman)."""
+    if size < 1024:
+        return f"{int(size)}B"
+    for unit in "KMGT":
+        size /= 1024
+        if size < 1024 or unit == "T":
+            break
+    return f"{size:.2f}{unit}"
+
+
+def _of_scripts(node: Side) -> dict[str, object]:
+    """Scripts and functions run in one Lua, which counts as that of the scripts."""
+    library, lua = node.shard.keyspace.library, node.scripts.memory_bytes()
+    scripts: dict[str, bytes] = {}
+    for side in node.sides:
+        scripts |= side.shard.keyspace.library.scripts
+    of_scripts, of_functions = (sum(map(len, each.values())) for each in (scripts, library.functions))
+    return {
+        "used_memory_lua": lua,
+        "used_memory_vm_eval": lua,
+        "used_memory_lua_human": human(lua),
+        "used_memory_scripts_eval": of_scripts,
+        "number_of_cached_scripts": len(scripts),
+        "number_of_functions": sum(len(each.functions) for each in node.scripts.functions.libraries(library)),
+        "number_of_libraries": len(library.functions),
+        "used_memory_vm_functions": 0,
+        "used_memory_vm_total": lua,
+        "used_memory_vm_total_human": human(lua),
+        "used_memory_functions": of_functions,
+        "used_memory_scripts": of_scripts + of_functions,
+        "used_memory_scripts_human": human(of_scripts + of_functions),
+    }
+
+
+def _none(names: str) -> Lines:
+    """Fields for things that redraft does not have."""
+    return dict.fromkeys(names.split(), 0)
+
+
+def _server(node: Side) -> Lines:
+    settings = node.settings
+    uptime_s = (node.clock.monotonic_ns() - node.started_ns) // 1_000_000_000
+    now_us = node.state_us()
+    return {
+        "redis_version": REDIS_VERSION,
+        "redis_git_sha1": "00000000",
+        "redis_git_dirty": 0,
+        "redis_build_id": f"redraft-{__version__}",
+        "redis_mode": node.redirect.mode,
+        "os": f"{platform.system()} {platform.release()} {platform.machine()}",
+        "arch_bits": 64,
+        "monotonic_clock": "POSIX clock_gettime",
+        "multiplexing_api": "epoll",
+        "atomicvar_api": "none",
+        "gcc_version": platform.python_compiler().partition(" ")[2],
+        "process_id": node.process.pid,
+        "process_supervised": "no",
+        "run_id": node.run_id,
+        "tcp_port": node.process.tcp_port,
+        "server_time_usec": now_us,
+        "uptime_in_seconds": uptime_s,
+        "uptime_in_days": uptime_s // 86_400,
+        "hz": settings.hz,
+        "configured_hz": settings.hz,
+        "lru_clock": now_us // 1_000_000 & 0xFFFFFF,
+        "executable": sys.executable,
+        "config_file": settings.config_file,
+        "io_threads_active": 0,
+        "redraft_version": __version__,
+        "python_version": platform.python_version(),
+    }
+
+
+def _clients(node: Side) -> Lines:
+    clients = _sessions(node)
+    return {
+        "connected_clients": len(clients),
+        "cluster_connections": len(node.desk.clients) - len(clients),
+        "maxclients": node.settings.maxclients,
+        "client_recent_max_input_buffer": max((client.input_bytes() for client in clients), default=0),
+        "client_recent_max_output_buffer": max(map(_unsent_bytes, clients), default=0),
+        "blocked_clients": sum(session.is_waiting() for session in node.desk.clients.values()),
+        "tracking_clients": 0,
+        "clients_in_timeout_table": sum(
+            client.blocked is not None and client.blocked.deadline_ns is not None for client in clients
+        ),
+        "watching_clients": sum(bool(session.watched) for session in node.desk.clients.values()),
+        "monitors": len(node.observer.monitors),
+    }
+
+
+def _sessions(node: Side) -> list[Session]:
+    """The sessions of clients, without those of other nodes."""
+    return [session for session in node.desk.clients.values() if session.link is None]
+
+
+def _unsent_bytes(session: Session) -> int:
+    ready = sum(map(len, session.out)) if session.out else 0
+    return ready + (session.transport.unsent_bytes if session.transport is not None else 0)
+
+
+def memory(node: Side) -> Lines:
+    """What the data take, and the whole process beside it. As in Redis, `maxmemory` is of `used_memory` without
+    `mem_not_counted_for_evict`: what the log takes, the list of keys that are still to be written to the image, and the
+    counts of keys by slot."""
+    rss = node.process.rss_bytes()
+    of_keys, _ = node.room.used_bytes()
+    of_log, unwritten = node.process.buffer_bytes(), sum(each.shard.keyspace.unwritten_bytes() for each in node.sides)
+    used = of_keys + of_log + unwritten + sum(each.shard.keyspace.slot_counts_bytes() for each in node.sides)
+    peak = node.room.peak_bytes(used)
+    places = sum(side.shard.keyspace.places_bytes() for side in node.sides)
+    of_clients = sum(SESSION_BYTES + client.input_bytes() + _unsent_bytes(client) for client in _sessions(node))
+    allocated = min(node.process.startup_rss_bytes + of_clients + used, rss)
+    system, limit = node.process.system_bytes, node.settings.maxmemory
+    return {
+        "used_memory": used,
+        "used_memory_human": human(used),
+        "used_memory_rss": rss,
+        "used_memory_rss_human": human(rss),
+        "used_memory_peak": peak,
+        "used_memory_peak_human": human(peak),
+        "used_memory_peak_perc": f"{100 * used / (peak or 1):.2f}%",
+        "used_memory_overhead": used - of_keys + places,
+        "used_memory_startup": 0,
+        "used_memory_dataset": of_keys - places,
+        "used_memory_dataset_perc": f"{100 * (of_keys - places) / (used or 1):.2f}%",
+        "allocator_allocated": allocated,
+        "allocator_active": rss,
+        "allocator_resident": rss,
+        "total_system_memory": system,
+        "total_system_memory_human": human(system),
+        **_of_scripts(node),
+        "maxmemory": limit,
+        "maxmemory_human": human(limit),
+        "maxmemory_policy": node.settings.maxmemory_policy,
+        "allocator_frag_ratio": f"{rss / (allocated or 1):.2f}",
+        "allocator_frag_bytes": rss - allocated,
+        "allocator_rss_ratio": "1.00",
+        "allocator_rss_bytes": 0,
+        "rss_overhead_ratio": "1.00",
+        "rss_overhead_bytes": 0,
+        "mem_fragmentation_ratio": f"{rss / (used or 1):.2f}",
+        "mem_fragmentation_bytes": rss - used,
+        "mem_not_counted_for_evict": used - of_keys + node.duplicates.total_bytes(),
+        **_none("mem_replication_backlog mem_total_replication_buffers mem_clients_slaves"),
+        "mem_clients_normal": of_clients,
+        "mem_cluster_links": 0,
+        "mem_aof_buffer": of_log,
+        "mem_allocator": "python",
+        "active_defrag_running": 0,
+        "lazyfree_pending_objects": sum(side.shard.keyspace.graveyard.pending_objects for side in node.sides),
+        "lazyfreed_objects": sum(side.shard.keyspace.graveyard.freed_objects for side in node.sides),
+    }
+
+
+def _persistence(node: Side) -> Lines:
+    flusher = node.flusher
+    flushes = [side.shard.flush for side in node.sides if side.shard.flush is not None]
+    last_s = flusher.last_duration_ms // 1000 if flusher.flushes else -1
+    return {
+        "loading": int(node.loading),
+        "async_loading": 0,
+        **_none("current_cow_peak current_cow_size current_cow_size_age"),
+        "current_fork_perc": "0.00",
+        "current_save_keys_processed": sum(each.keys - each.remaining() for each in flushes),
+        "current_save_keys_total": sum(each.keys for each in flushes),
+        "rdb_changes_since_last_save": sum(side.shard.keyspace.changes() for side in node.sides),
+        "rdb_bgsave_in_progress": int(flusher.phase is not Phase.IDLE),
+        "rdb_last_save_time": flusher.last_flush_ms // 1000,
+        "rdb_last_bgsave_status": "ok",
+        "rdb_last_bgsave_time_sec": last_s,
+        "rdb_current_bgsave_time_sec": flusher.lasts_s(),
+        "rdb_saves": flusher.flushes,
+        "rdb_last_cow_size": 0,
+        "rdb_last_load_keys_expired": 0,
+        "rdb_last_load_keys_loaded": node.statistics.keys_loaded,
+        "aof_enabled": 1,
+        "aof_rewrite_in_progress": 0,
+        "aof_rewrite_scheduled": 0,
+        "aof_last_rewrite_time_sec": -1,
+        "aof_current_rewrite_time_sec": -1,
+        "aof_last_bgrewrite_status": "ok",
+        **_none("aof_rewrites aof_rewrites_consecutive_failures"),
+        "aof_last_write_status": "ok",
+        **_none("aof_last_cow_size module_fork_in_progress module_fork_last_cow_size"),
+        "aof_current_size": sum(side.shard.logged_bytes_since_flush for side in node.sides),
+        **_none("aof_base_size aof_pending_rewrite aof_buffer_length aof_pending_bio_fsync aof_delayed_fsync"),
+        "log_retained_bytes": node.log_retention.retained_bytes(),
+        **node.integrity.statistics(),
+    }
+
+
+def _stats(node: Side) -> Lines:
+    counts = node.statistics
+    hits, misses = Lookups.hits_and_misses([side.shard.executor.lookups for side in node.sides])
+    reap = node.table.find(b"redraft|reap")
+    exceeded_ms, exceeded_now_ms = node.evictor.exceeded_ms()
+    return {
+        "total_connections_received": counts.connections_received,
+        "total_commands_processed": node.observer.commands_processed(),
+        "instantaneous_ops_per_sec": counts.operations.a_second,
+        "total_net_input_bytes": counts.input_bytes,
+        "total_net_output_bytes": counts.output_bytes,
+        **_none("total_net_repl_input_bytes total_net_repl_output_bytes"),
+        "instantaneous_input_kbps": f"{counts.input.a_second / 1024:.2f}",
+        "instantaneous_output_kbps": f"{counts.output.a_second / 1024:.2f}",
+        "instantaneous_input_repl_kbps": "0.00",
+        "instantaneous_output_repl_kbps": "0.00",
+        "rejected_connections": counts.connections_rejected,
+        **_none("sync_full sync_partial_ok sync_partial_err"),
+        "expired_keys": sum(side.shard.keyspace.statistics()["expired"] for side in node.sides),
+        "expired_stale_perc": "0.00",
+        "expired_time_cap_reached_count": 0,
+        "expire_cycle_cpu_milliseconds": reap.nanoseconds // 1_000_000 if reap is not None else 0,
+        "evicted_keys": sum(side.evictor.evicted_keys for side in node.sides),
+        "evicted_clients": 0,
+        "total_eviction_exceeded_time": exceeded_ms,
+        "current_eviction_exceeded_time": exceeded_now_ms,
+        "keyspace_hits": hits,
+        "keyspace_misses": misses,
+        "pubsub_channels": node.channels.count(NAMED),
+        "pubsub_patterns": node.channels.count(PATTERN),
+        "pubsubshard_channels": node.channels.count(SHARD),
+        **_none("latest_fork_usec total_forks"),
+        "migrate_cached_sockets": node.carrier.cached_connections,
+        "slave_expires_tracked_keys": 0,
+        **_none("active_defrag_hits active_defrag_misses active_defrag_key_hits active_defrag_key_misses"),
+        **_none("total_active_defrag_time current_active_defrag_time"),
+        **_none("tracking_total_keys tracking_total_items tracking_total_prefixes unexpected_error_replies"),
+        "total_error_replies": sum(node.observer.errors().values()),
+        "dump_payload_sanitizations": 0,
+        "total_reads_processed": counts.reads,
+        "total_writes_processed": counts.writes,
+        **_none("io_threaded_reads_processed io_threaded_writes_processed reply_buffer_shrinks reply_buffer_expands"),
+        "ticks": counts.ticks,
+        "tick_max_usec": counts.tick_max_us,
+        "tick_histogram_usec": ",".join(
+            f"lt_{1 << bucket}={counts.tick_histogram[bucket]}"
+            for bucket in range(TICK_BUCKETS)
+            if counts.tick_histogram[bucket]
+        ),
+    }
+
+
+def _replication(node: Side) -> Lines:
+    leader = node.shard.raft.leader
+    applied = node.shard.applied.index
+    lines: Lines = {"role": node.redirect.role}
+    if node.redirect.role != "master":
+        known = node.redirect.leader()
+        host, port = host_and_port(node.members.address(known) if known else "")
+        lag_ms = node.reads.lag_ms()
+        lines |= {
+            "master_host": host,
+            "master_port": port,
+            "master_link_status": "up" if known else "down",
+            "master_last_io_seconds_ago": lag_ms // 1000 if known and lag_ms >= 0 else -1,
+            "master_sync_in_progress": int(node.prepared_snapshot is not None),
+            "slave_read_repl_offset": node.shard.raft.status().last_index,
+            "slave_repl_offset": applied,
+            "slave_priority": 100,
+            "slave_read_only": 1,
+            "replica_announced": 1,
+        }
+    followers = {} if leader is None else leader.followers
+    linked = [peer for peer in sorted(followers) if node.peers.linked(peer)]
+    lines["connected_slaves"] = len(linked)
+    for number, peer in enumerate(linked):
+        host, port = host_and_port(node.members.address(peer))
+        progress = followers[peer]
+        state = "send_bulk" if progress.snapshot is not None else "online"
+        lines[f"slave{number}"] = f"ip={host},port={port},state={state},offset={progress.match},lag=0"
+    return lines | {
+        "master_failover_state": "no-failover",
+        "master_replid": node.run_id,
+        "master_replid2": "0" * 40,
+        "master_repl_offset": applied,
+        "second_repl_offset": -1,
+        **_none("repl_backlog_active repl_backlog_size repl_backlog_first_byte_offset repl_backlog_histlen"),
+        "replica_lag_entries": node.reads.lag_entries(),
+        "replica_lag_ms": node.reads.lag_ms(),
+    }
+
+
+def _cpu(node: Side) -> Lines:
+    return {f"used_cpu_{name}": f"{seconds:.6f}" for name, seconds in node.process.cpu_seconds().items()}
+
+
+def _errorstats(node: Side) -> Lines:
+    return {f"errorstat_{code}": f"count={count}" for code, count in sorted(node.observer.errors().items())}
+
+
+def _latencystats(node: Side) -> Lines:
+    settings = node.settings
+    if not settings.latency_tracking:
+        return {}
+    return latencystats(node.table, [f"{percent:.6g}" for percent in settings.latency_tracking_info_percentiles])
+
+
+def _keyspace(node: Side) -> Lines:
+    lines: Lines = {}
+    keyspaces = [side.shard.keyspace for side in node.sides]
+    for number in sorted({number for keyspace in keyspaces for number in keyspace.databases}):
+        found = {each.databases[number]: each for each in keyspaces if number in each.databases}
+        if keys := sum(keyspace.count_visible(database, is_exact=False) for database, keyspace in found.items()):
+            expires = sum(len(database.deadlines) for database in found)
+            ttls_ms = [_mean_ttl_ms(database, node.state_ms) * len(database.deadlines) for database in found]
+            lines[f"db{number}"] = f"keys={keys},expires={expires},avg_ttl={sum(ttls_ms) // (expires or 1)}"
+    return lines
+
+
+def _mean_ttl_ms(database: Database, now_ms: int) -> int:
+    """The mean of some deadlines, evenly drawn from all in their order."""
+    due = database.due
+    if not due:
+        return 0
+    drawn = [due[at * (len(due) - 1) // TTLS_DRAWN][0] for at in range(TTLS_DRAWN + 1)]
+    return max(0, sum(drawn) // len(drawn) - now_ms)
+
+
+SECTIONS: dict[str, tuple[str, Callable[[Side], Lines]]] = {
+    "server": ("Server", _server),
+    "clients": ("Clients", _clients),
+    "memory": ("Memory", memory),
+    "persistence": ("Persistence", _persistence),
+    "stats": ("Stats", _stats),
+    "replication": ("Replication", _replication),
+    "cpu": ("CPU", _cpu),
+    "modules": ("Modules", lambda node: {}),
+    "commandstats": ("Commandstats", lambda node: commandstats(node.table)),
+    "errorstats": ("Errorstats", _errorstats),
+    "latencystats": ("Latencystats", _latencystats),
+    "cluster": ("Cluster", lambda node: {"cluster_enabled": int(node.redirect.mode == "cluster")}),
+    "keyspace": ("Keyspace", _keyspace),
+    "raft": ("Raft", info_sections.raft),
+    "shards": ("Shards", info_sections.shards),
+    "storage": ("Storage", info_sections.storage),
+}

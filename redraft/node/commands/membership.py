@@ -1,0 +1,288 @@
+"""REDRAFT's commands about the cluster's members (see node/placement/membership.py), for redis-cli and for `redraft`."""
+
+from __future__ import annotations
+
+import hmac
+from typing import Any
+
+from redraft import __version__
+from redraft.cluster.descriptions import slots_in_words
+from redraft.commands import parse
+from redraft.commands.table import command
+from redraft.common.addresses import split_address
+from redraft.errors import CommandError
+from redraft.ids import NodeId
+from redraft.keyspace.keyspace import Keyspace
+from redraft.levels import FIRST
+from redraft.node.clients.session import NO_REPLY, Blocked
+from redraft.node.replica.flusher import ImageDigest
+from redraft.node.session_context import SessionContext
+from redraft.node.shards.context import Side
+from redraft.node.transport.handshake import join_proof
+from redraft.resp.reply import Map
+
+_FLAGS = "noscript no_multi admin"
+
+
+def _node_id(word: bytes) -> NodeId:
+    return NodeId(parse.integer_in(word, 1, (1 << 63) - 1, "ERR a node id is a whole number from 1 on"))
+
+
+@command(
+    "REDRAFT JOIN", -5, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="Admit the node at an address as a learner (a new node does it by itself)",
+)  # fmt: skip
+def join(context: SessionContext, argv: list[bytes]) -> Any:
+    node = context.node
+    if node.settings.tls_cluster and not context.session.encrypted:
+        raise CommandError("ERR this cluster takes nodes by TLS only (tls-cluster)")
+    address, incarnation = argv[2].decode("latin-1"), argv[3].decode("latin-1")
+    try:
+        split_address(address)
+    except ValueError as error:
+        raise CommandError(f"ERR {error}") from None
+    if not hmac.compare_digest(argv[4], join_proof(node.cluster.secret, address, incarnation)):
+        raise CommandError("ERR the new node does not know the cluster's secret")
+    level = FIRST
+    if len(argv) > 5:
+        level = parse.integer_in(argv[5], FIRST, (1 << 31) - 1, "ERR a feature level is a whole number from 1 on")
+    return node.membership.join(context.session, address, incarnation, level)
+
+
+@command(
+    "REDRAFT REMOVE", 3, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="Take a node out of the cluster, whether it is there or not",
+)  # fmt: skip
+def remove(context: SessionContext, argv: list[bytes]) -> Any:
+    return context.node.membership.remove(context.session, _node_id(argv[2]))
+
+
+@command(
+    "REDRAFT REPLACE", 4, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="Have a node that has joined take the place of another, in one change",
+)  # fmt: skip
+def replace(context: SessionContext, argv: list[bytes]) -> Any:
+    return context.node.membership.remove(context.session, _node_id(argv[2]), _node_id(argv[3]))
+
+
+@command(
+    "REDRAFT TABLE", -2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="The config table as this node has it, the newest version or the one that is asked for",
+)  # fmt: skip
+def table(context: SessionContext, argv: list[bytes]) -> Any:
+    tables = context.node.config.tables
+    version = len(tables) - 1
+    if len(argv) > 2:
+        version = parse.integer_in(argv[2], 0, version, f"ERR this node knows the versions 0 to {version}")
+    found = tables[version]
+    nodes = [
+        Map(
+            [
+                (b"id", node),
+                (b"address", record.address.encode()),
+                (b"incarnation", record.incarnation.encode()),
+                (b"leaving", int(record.leaving)),
+                (b"successor", record.successor or None),
+                (b"level", record.level),
+            ]
+        )
+        for node, record in found.nodes.items()
+    ]
+    shards = [
+        Map(
+            [
+                (b"id", group),
+                (b"slots", [f"{first}-{last}".encode() for first, last in shard.slots]),
+                (b"replicas", list(shard.replicas)),
+                (b"leaving", list(shard.leaving)),
+                (b"left", list(shard.left)),
+            ]
+        )
+        for group, shard in found.shards.items()
+    ]
+    return Map(
+        [
+            (b"version", found.version),
+            (b"level", found.level),
+            (b"nodes", nodes),
+            (b"shards", shards),
+            (b"moves", list(found.moves)),
+            (b"last-move", found.last_move),
+        ]
+    )
+
+
+@command(
+    "REDRAFT SHARDS", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="The shards: their slots, who leads each, and how far this node is",
+)  # fmt: skip
+def shards(context: SessionContext, argv: list[bytes]) -> Any:
+    found = []
+    for side, slots in zip(context.node.sides, context.node.slot_map.ranges(), strict=True):
+        raft = side.shard.raft.status()
+        found.append(
+            Map(
+                [
+                    (b"id", side.shard.group),
+                    (b"slots", slots_in_words(slots).encode()),
+                    (b"leader-id", raft.leader or None),
+                    (b"term", raft.term),
+                    (b"commit-index", raft.commit_index),
+                    (b"applied-index", raft.applied_index if side.shard.is_held else None),
+                    (b"keys", _visible_keys(side.shard.keyspace) if side.shard.is_held else None),
+                    (b"replicas", list(side.members.of_shard(side.shard))),
+                    (b"learners", list(side.shard.raft.conf.learners)),
+                ]
+            )
+        )
+    return found
+
+
+@command(
+    "REDRAFT LEADERS", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="Who has led each shard lately, as the node that is asked has seen it, and why it is another one now",
+)  # fmt: skip
+def leaders(context: SessionContext, argv: list[bytes]) -> Any:
+    changes = [(each, side.shard.group) for side in context.node.sides for each in side.leadership.changes.kept]
+    return [
+        Map(
+            [
+                (b"time-ms", change.time_ms),
+                (b"shard", group),
+                (b"leader-id", change.leader),
+                (b"term", change.term),
+                (b"reason", change.reason.encode()),
+            ]
+        )
+        for change, group in sorted(changes, reverse=True)
+    ]
+
+
+@command(
+    "REDRAFT PROMOTE", 3, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="Make a learner a voter that has caught up", traits="for_leader",
+)  # fmt: skip
+def promote(context: SessionContext, argv: list[bytes]) -> Any:
+    return context.node.membership.promote(context.session, _node_id(argv[2]))
+
+
+@command(
+    "REDRAFT TRANSFER", 3, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="Hand leadership over to another voter", traits="for_leader",
+)  # fmt: skip
+def transfer(context: SessionContext, argv: list[bytes]) -> Any:
+    return context.node.membership.transfer(_node_id(argv[2]))
+
+
+@command(
+    "REDRAFT MEMBERS", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="The cluster's nodes as the leader knows them", traits="for_leader",
+)  # fmt: skip
+def members(context: SessionContext, argv: list[bytes]) -> Any:
+    return _statuses(context.node)
+
+
+@command(
+    "REDRAFT VIEW", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="The cluster's nodes as the node that is asked knows them, also while nobody leads",
+)  # fmt: skip
+def view(context: SessionContext, argv: list[bytes]) -> Any:
+    return _statuses(context.node)
+
+
+def _statuses(node: Side) -> list[Map]:
+    return [
+        Map(
+            [
+                (b"id", member.id),
+                (b"address", member.address.encode()),
+                (b"role", member.role.encode()),
+                (b"match-index", member.match_index),
+                (b"lag", member.lag),
+                (b"state", member.state.encode()),
+                (b"reachable", int(member.reachable)),
+                (b"snapshot", member.snapshot.encode()),
+                (b"forgetful", int(member.forgetful)),
+            ]
+        )
+        for member in node.members.statuses()
+    ]
+
+
+@command(
+    "REDRAFT LEAVE", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="Take this node out of the cluster",
+)  # fmt: skip
+def leave(context: SessionContext, argv: list[bytes]) -> Any:
+    return context.node.membership.remove(context.session, context.node.id)
+
+
+@command(
+    "REDRAFT DIGEST", -2, "admin noscript no_async_loading no_multi", group="server", since="7.0.0",
+    acl="admin dangerous", complexity="O(N) where N is the number of keys; in a thread",
+    summary="A checksum of this node's data of a shard (the first if none is named), and the entry that it is as of: "
+    "equal on all replicas as of one entry",
+)  # fmt: skip
+def digest(context: SessionContext, argv: list[bytes]) -> Any:
+    """The digest of the image, which is flushed first: what a restart would read."""
+    node, session = context.node, context.session
+    if len(argv) > 2:
+        shards = len(node.sides)
+        node = node.sides[parse.integer_in(argv[2], 1, shards, f"ERR the shards are 1 to {shards}") - 1]
+    nothing = f"ERR this node has nothing of shard {node.shard.group}"
+    if not node.shard.is_held:
+        raise CommandError(nothing)
+
+    def on_computed(found: ImageDigest) -> None:
+        applied = found.point.applied
+        if not applied.conf.has(node.id):  # it has let go of the shard meanwhile
+            node.desk.unblock(session, CommandError(nothing))
+            return
+        pairs: list[tuple[Any, Any]] = [(b"applied-index", applied.index), (b"applied-term", applied.term)]
+        pairs += [(b"keys", found.keys), (b"digest", found.sha256.encode())]
+        node.desk.unblock(session, Map(pairs))
+
+    node.desk.block(session, Blocked("digest"))
+    node.stir()
+    node.flusher.digest(on_computed)
+    return NO_REPLY
+
+
+@command(
+    "REDRAFT STATUS", 2, _FLAGS, group="server", since="7.0.0", acl="admin dangerous",
+    summary="What this node knows of its group: who leads, terms and indexes; and its version",
+)  # fmt: skip
+def status(context: SessionContext, argv: list[bytes]) -> Any:
+    node = context.node
+    found = node.shard.raft.status()
+    return Map(
+        [
+            (b"cluster-id", node.cluster.id.encode()),
+            (b"node-id", found.id),
+            (b"address", node.members.address(found.id).encode()),
+            (b"role", found.role.value.encode()),
+            (b"leader-id", found.leader),
+            (b"term", found.term),
+            (b"commit-index", found.commit_index),
+            (b"applied-index", found.applied_index),
+            (b"last-index", found.last_index),
+            (b"flushed-index", node.shard.flushed),
+            (b"serves", int(node.is_in_charge())),
+            (b"version", __version__.encode()),
+            (b"feature-level", node.config.table.level),
+            (b"clock-offset-ms", node.wall_clocks.offset_ms),
+            (b"eviction-hold", node.eviction_hold.warning.encode()),
+            (b"forgotten", node.memory.status().encode()),
+            (b"disk-free-percent", int(node.process.disk_free_percent())),
+            (b"archive-status", node.process.archive_status().encode()),
+            (b"archive-trouble", node.process.archive_trouble().encode()),
+            (b"moves", len(node.config.table.moves)),
+            (b"last-move-pause-us", node.config.table.last_pause_us()),
+            (b"corrupt", ", ".join(sorted(node.integrity.unrepaired)).encode()),
+            (b"corruptions-repaired", node.integrity.repaired),
+        ]
+    )
+
+
+def _visible_keys(keyspace: Keyspace) -> int:
+    return sum(keyspace.count_visible(each, is_exact=False) for each in keyspace.databases.values())

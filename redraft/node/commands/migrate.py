@@ -1,0 +1,50 @@
+"""MIGRATE: keys go to another server (Redis: cluster.c, migrateCommand)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from redraft.commands.key_finders import MigratedFinder
+from redraft.commands.options import OF_MIGRATING, options
+from redraft.commands.table import command
+from redraft.errors import CommandError
+from redraft.node.clients.migrate_request import migration_of
+from redraft.node.clients.session import NO_REPLY, Blocked
+from redraft.node.session_context import SessionContext
+
+_IN_TRANSACTION = "ERR MIGRATE cannot be part of a transaction here: it waits for another server"
+
+
+def _passwords(argv: list[bytes]) -> Iterator[int]:
+    for option, at in options(argv, 6, OF_MIGRATING):
+        if option == b"keys":
+            return
+        yield from range(at + 1, at + 1 + OF_MIGRATING.get(option, 0))
+
+
+@command(
+    "MIGRATE", -6, "write movablekeys", group="generic", since="2.6.0", traits="by_node after_replies", keys=(3, 3, 1),
+    find_keys=MigratedFinder(), access="RW access delete; RW access delete incomplete", acl="keyspace dangerous",
+    summary="Move keys to another server", tips=("nondeterministic_output",),
+    complexity="O(N) where N is the size of the keys, here and there.",
+    syntax='host port key_or_empty_string=(key|empty_string="") destination-db timeout:integer [COPY]^3.0.0 '
+    "[REPLACE]^3.0.0 authentication=[[AUTH password]^4.0.7|[AUTH2 {username password}]^6.0.0] [KEYS key...]^3.0.6",
+    secrets=_passwords,
+)  # fmt: skip
+def migrate(context: SessionContext, argv: list[bytes]) -> Any:
+    if context.in_transaction:
+        raise CommandError(_IN_TRANSACTION)
+    node, session = context.node, context.session
+    migration = migration_of(argv, session.database)
+    began_ns = node.clock.monotonic_ns()
+
+    def end(reply: Any) -> None:
+        took_ns = node.clock.monotonic_ns() - began_ns
+        if took_ns >= node.observer.slow_ns and (declared := node.table.find(argv[0])) is not None:
+            node.observer.on_slow(session, declared, argv, took_ns)
+        node.desk.unblock(session, reply)
+
+    node.desk.block(session, Blocked("migrate"))
+    node.carrier.begin(migration, end)
+    return NO_REPLY

@@ -1,0 +1,310 @@
+"""REDRAFT's commands about slots that move from one shard to another (see node/migration/manager.py)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, NamedTuple
+
+from redraft.cluster.descriptions import slots_in_words
+from redraft.cluster.last_split import maybe_last_split
+from redraft.cluster.slot_moves import (
+    HAVE_BEGUN,
+    IS_DIVIDED,
+    CancelMove,
+    EndedMove,
+    Moves,
+    MoveSlots,
+    RefusedError,
+    SlotMove,
+    SplitShard,
+    into_parts,
+)
+from redraft.cluster.table import Table
+from redraft.commands import parse
+from redraft.commands.table import command
+from redraft.errors import CommandError
+from redraft.ids import SLOT_COUNT, GroupId
+from redraft.keyspace.sizes import KEY_BYTES, value_bytes
+from redraft.keyspace.slot_counts import COUNTED_KEYS
+from redraft.levels import MOVES
+from redraft.node.clients.incremental import Steps
+from redraft.node.commands.plans import follow_plan
+from redraft.node.migration.manager import Moving
+from redraft.node.session_context import SessionContext
+from redraft.node.shards.context import Side
+from redraft.resp.reply import Map
+from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_of
+
+_NOT_SLOTS = f"ERR slots are whole numbers from 0 to {SLOT_COUNT - 1}, as in 0-4095 or 7,9-11"
+_NOT_SO_MANY = "ERR a shard is divided into 2 parts or more, and into no more than it has slots"
+_NOT_A_NUMBER = "ERR shards and moves are whole numbers from 1 on"
+_HOW_TO_SPLIT = "ERR say REDRAFT SPLIT <shard> [AT <slot>|INTO <parts>] [AGAIN] [AFTER <move>]"
+
+_admin = partial(
+    command, flags="noscript no_multi admin", group="server", since="7.0.0", acl="admin dangerous", level=MOVES
+)
+
+
+def read_slots(word: bytes) -> SlotRanges:
+    """Slots as people write them. Raises CommandError.
+
+    >>> read_slots(b"5000,0-4095")
+    ((0, 4095), (5000, 5000))
+    """
+    slots: set[int] = set()
+    for part in word.split(b","):
+        first, dash, last = part.partition(b"-")
+        begin = parse.integer_in(first, 0, SLOT_COUNT - 1, _NOT_SLOTS)
+        slots.update(range(begin, parse.integer_in(last if dash else first, begin, SLOT_COUNT - 1, _NOT_SLOTS) + 1))
+    return ranges_of(slots)
+
+
+@_admin("REDRAFT MOVE", 4, summary="Have slots belong to a shard, wherever they are; tells the numbers of the moves")
+def move(context: SessionContext, argv: list[bytes]) -> Any:
+    slots, to = read_slots(argv[2]), GroupId(parse.integer_in(argv[3], 1, (1 << 31) - 1, _NOT_A_NUMBER))
+    return _ask_to_move(context, MoveSlots(slots, to))
+
+
+def _ask_to_move(context: SessionContext, change: MoveSlots) -> Any:
+    def is_asked_for(each: SlotMove) -> bool:
+        return each.source == change.emptied or bool(bits_of(each.slots) & bits_of(change.slots))
+
+    def numbers() -> list[int]:
+        moves = context.node.config.table.moves
+        coming = {number: each for number, each in moves.items() if each.to == change.to and not each.is_cancelled}
+        return [number for number, each in coming.items() if is_asked_for(each)]
+
+    return context.node.membership.change_moves(context.session, change, numbers)
+
+
+@_admin("REDRAFT CANCEL", 3, summary="End a move without moving anything, unless it is all but done")
+def cancel(context: SessionContext, argv: list[bytes]) -> Any:
+    number = parse.integer_in(argv[2], 1, (1 << 62), _NOT_A_NUMBER)
+    return context.node.membership.change_moves(context.session, CancelMove(number), None)
+
+
+@_admin(
+    "REDRAFT MOVES", 2, summary="The moves of slots that are under way, and the last ones that are over",
+    tips=("request_policy:all_shards", "nondeterministic_output"), traits="for_leader",
+)  # fmt: skip
+def moves(context: SessionContext, argv: list[bytes]) -> Any:
+    """Each shard's leader reports the moves out of its shard, since it knows their progress."""
+    node = context.node
+    table, here = node.config.table, node.shard.group
+    found = [_ended(each) for each in table.ended if each.move.source == here]
+    for number, each in table.moves.items():
+        if each.source == here:
+            found.append(_under_way(number, each, node.whole.moving, node.clock.monotonic_ns()))
+    return found
+
+
+def _row(number: int, each: SlotMove, state: str, figures: Sequence[int], problem: str = "", gap: int = 0) -> Map:
+    names = (b"percent", b"keys", b"bytes", b"pause-us", b"attempts", b"milliseconds")
+    return Map(
+        [
+            (b"id", number),
+            (b"slots", slots_in_words(each.slots).encode()),
+            (b"from", each.source),
+            (b"to", each.to),
+            (b"state", state.encode()),
+            *zip(names, figures, strict=False),
+            (b"problem", problem.encode()),
+            (b"gap", gap),
+        ]
+    )
+
+
+def _ended(each: EndedMove) -> Map:
+    end = each.end
+    figures = (100 if end.is_done else 0, end.keys, end.size_bytes, end.pause_us, end.attempts)
+    return _row(
+        end.move, each.move, "done" if end.is_done else "cancelled", (*figures, max(0, end.ended_ms - end.began_ms))
+    )
+
+
+def _under_way(number: int, each: SlotMove, moving: Moving, now_ns: int) -> Map:
+    progress = moving.progress.get(number)
+    if progress is None:
+        state = "indexes" if moving.unprepared & {each.source, each.to} else "waits"
+        return _row(number, each, "is cancelled" if each.is_cancelled else state, (0, 0, 0, 0, 0, 0))
+    figures = progress.percent, progress.keys, progress.size_bytes, progress.pause_us, progress.attempts
+    state = "is cancelled" if each.is_cancelled else progress.phase
+    milliseconds = (now_ns - progress.started_ns) // 1_000_000
+    return _row(number, each, state, (*figures, milliseconds), progress.problem, len(progress.changed))
+
+
+@_admin(
+    "REDRAFT SLOT-KEYS", 4, summary="How many keys each slot has of those from one to another: [<slot> <keys> ...]",
+    complexity="O(N) with N slots that have keys", tips=("request_policy:all_shards", "nondeterministic_output"),
+    traits="for_leader",
+)  # fmt: skip
+def slot_keys(context: SessionContext, argv: list[bytes]) -> Any:
+    """Each shard's leader counts its keys by slot, over all databases; empty slots are left out."""
+    return _tell_by_slot(context, argv, _count_keys)
+
+
+@_admin(
+    "REDRAFT SLOT-BYTES", 4,
+    summary="What the keys take in memory in each slot of those from one to another: [<slot> <bytes> ...]",
+    complexity="O(N) with N keys in those slots", tips=("request_policy:all_shards", "nondeterministic_output"),
+    traits="for_leader",
+)  # fmt: skip
+def slot_bytes(context: SessionContext, argv: list[bytes]) -> Any:
+    """Like SLOT-KEYS. Every key is looked at, over several ticks, since one of them may outweigh all others."""
+    return _tell_by_slot(context, argv, _count_bytes)
+
+
+def _tell_by_slot(context: SessionContext, argv: list[bytes], count: Callable[[Side, range], Steps]) -> Any:
+    """Answer with a figure for each of the slots that are asked for, and that the shard owns when `count` has returned
+    the figures."""
+    node = context.node
+    first, last = (parse.integer_in(each, 0, SLOT_COUNT - 1, _NOT_SLOTS) for each in argv[2:])
+    asked = range(first, last + 1)
+
+    def steps() -> Steps:
+        found = yield from count(node, asked)
+        slots = [slot for slot in sorted(found) if slot in asked and node.slot_map.owners[slot] == node.place]
+        return [number for slot in slots for number in (slot, found[slot])]
+
+    return context.answer(steps())
+
+
+def _count_keys(node: Side, _: range) -> Steps:
+    while node.shard.keyspace.count_slots(COUNTED_KEYS):
+        yield
+    found = Counter[int]()
+    for database in node.shard.keyspace.databases.values():
+        found.update(database.count_by_slot())
+    return found
+
+
+def _count_bytes(node: Side, slots: range) -> Steps:
+    found = Counter[int]()
+    for database in [each for each in node.shard.keyspace.databases.values() if each.size]:
+        for slot in [each for each in slots if node.slot_map.owners[each] == node.place]:
+            for key in database.keys_in_slot(slot):
+                if (value := database.peek(key)) is not None:
+                    found[slot] += KEY_BYTES + len(key) + value_bytes(value)
+                yield
+            yield
+    return found
+
+
+class _Division(NamedTuple):
+    """What REDRAFT SPLIT says behind the shard."""
+
+    into: int
+    at: int | None
+    is_again: bool
+    after: int | None
+
+    def parts(self, slots: list[int]) -> list[list[int]]:
+        """What a shard with these slots keeps, and what each of the others gets."""
+        if self.at is None:
+            return into_parts(slots, self.into)
+        return [[slot for slot in slots if slot < self.at], [slot for slot in slots if slot >= self.at]]
+
+
+def _read_division(words: list[bytes]) -> _Division:
+    """Raises CommandError."""
+    words, into, at, after = [word.lower() for word in words], 2, None, None
+    if words[-2:-1] == [b"after"]:
+        after, words = parse.positive(words[-1]), words[:-2]
+    match words[:-1] if (is_again := words[-1:] == [b"again"]) else words:
+        case [b"into", word]:
+            into = parse.integer_in(word, 2, SLOT_COUNT, _NOT_SO_MANY)
+        case [b"at", word]:
+            at = parse.integer_in(word, 0, SLOT_COUNT - 1, _NOT_SLOTS)
+        case [_, *_]:
+            raise CommandError(_HOW_TO_SPLIT)
+    return _Division(into, at, is_again, after)
+
+
+@_admin(
+    "REDRAFT SPLIT", -3,
+    summary="Give slots of a shard to others, which are made for that: half of them, those from AT a slot on, or of"
+    " INTO so many parts all but the first; the same split twice in a row only with AGAIN; with AFTER only if no move"
+    " is newer than that one",
+)  # fmt: skip
+def split(context: SessionContext, argv: list[bytes]) -> Any:
+    """Tells the numbers of the split's moves, also to whoever repeats a split that is under way. The config group
+    refuses a split that was planned by an old table."""
+    group = GroupId(parse.integer_in(argv[2], 1, (1 << 31) - 1, _NOT_A_NUMBER))
+    node, asked = context.node, _read_division(argv[3:])
+
+    def ask(change: SplitShard) -> Any:
+        first = change.last_move + 1
+        numbers = list(range(first, first + len(change.parts)))  # one for each part, or the table refuses
+        return node.membership.change_moves(context.session, change, lambda: numbers)
+
+    return follow_plan(context, argv, lambda: _plan_split(node.config.tables, group, asked), ask)
+
+
+def _plan_split(tables: Sequence[Table], group: GroupId, asked: _Division) -> SplitShard | list[int]:
+    """The change that divides a shard; where none is needed, the moves to tell of. Raises CommandError."""
+    table = tables[-1]
+    if group not in table.shards:
+        raise CommandError(f"ERR there is no shard {group}")
+    last_move = table.last_move if asked.after is None else asked.after
+    last = maybe_last_split(tables, group)
+    if last is not None and asked.parts(last.slots()) == last.parts:
+        is_under_way = any(number in table.moves for number in last.moves)
+        if last.moves[0] > last_move or (is_under_way and not asked.is_again):
+            return last.moves
+        if asked.at is not None and not is_under_way:
+            return []
+        if not asked.is_again:
+            raise CommandError(
+                f"ERR shard {group} {IS_DIVIDED}: to divide it once more, say AGAIN (redraft split --again)"
+            )
+    if last_move < table.last_move:
+        raise CommandError(f"ERR {HAVE_BEGUN}")
+    slots = sorted(in_ranges(table.shards[group].slots))
+    if not slots:
+        raise CommandError(f"ERR shard {group} has no slots")
+    parts = asked.parts(slots)
+    if asked.at is not None:
+        if slots[-1] == asked.at - 1:
+            return []  # it is divided there already
+        if leaving := _leaving_together(table.moves, group, parts[1]):
+            return leaving
+    if not all(parts):
+        raise CommandError(
+            _NOT_SO_MANY if asked.at is None else f"ERR slot {asked.at} does not divide the slots of shard {group}"
+        )
+    return SplitShard(group, tuple(map(ranges_of, parts[1:])), last_move, table.epoch_of(group))
+
+
+def _leaving_together(moves: Moves, group: GroupId, slots: list[int]) -> list[int]:
+    """The move that takes exactly these slots from a shard, if there is one: the same split was asked for before."""
+    wanted = ranges_of(slots)
+    return [
+        number
+        for number, each in moves.items()
+        if (each.source, each.slots, each.is_cancelled) == (group, wanted, False)
+    ]
+
+
+@_admin("REDRAFT MERGE", 4, summary="Have a shard take all slots of another one")
+def merge(context: SessionContext, argv: list[bytes]) -> Any:
+    to, emptied = (GroupId(parse.integer_in(word, 1, (1 << 31) - 1, _NOT_A_NUMBER)) for word in argv[2:])
+    if to == emptied:
+        raise CommandError(f"ERR shard {to} cannot be merged into itself")
+
+    ask = partial(_ask_to_move, context)
+    return follow_plan(context, argv, lambda: _plan_merge(context.node.config.table, to, emptied), ask)
+
+
+def _plan_merge(table: Table, to: GroupId, emptied: GroupId) -> MoveSlots | list[int]:
+    """The change that empties a shard; no moves if it is empty. Raises CommandError."""
+    if emptied not in table.shards:
+        raise CommandError(f"ERR there is no shard {emptied} to be merged into shard {to}")
+    if to not in table.shards:
+        raise CommandError(f"ERR there is no shard {to}")
+    try:
+        slots = table.to_be_merged(emptied)
+    except RefusedError as error:
+        raise CommandError(f"ERR {error}") from error
+    return MoveSlots(slots, to, emptied) if slots else []

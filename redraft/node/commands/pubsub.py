@@ -1,0 +1,138 @@
+"""Publish and subscribe: SUBSCRIBE PUBLISH PUBSUB and their kin for patterns and shard channels (Redis: pubsub.c)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from redraft.commands import errors
+from redraft.commands.table import command, container
+from redraft.common.glob import matcher
+from redraft.node.clients.session import ReplyMode
+from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD, ChannelKind
+from redraft.node.session_context import SessionContext
+from redraft.resp.reply import Push, Pushes
+
+_listening = partial(command, flags="pubsub noscript loading stale", group="pubsub", traits="in_place while_subscribed")
+_publishing = partial(
+    command, flags="pubsub loading stale fast", group="pubsub", traits="in_place pauses_with_writes publishes"
+)
+_looking = partial(command, flags="pubsub loading stale", group="pubsub")
+
+
+def _tell(context: SessionContext, told: list[Push]) -> Pushes:
+    """What a client is told of its subscriptions, also one that wants no replies."""
+    pushes = Pushes(told)
+    if context.session.reply_mode is not ReplyMode.ON and not context.in_transaction:
+        context.session.answer(pushes)
+    return pushes
+
+
+def _subscribe(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
+    def subscribe(context: SessionContext, argv: list[bytes]) -> Any:
+        return _tell(context, context.node.channels.subscribe(context.session, kind, argv[1:]))
+
+    return subscribe
+
+
+def _unsubscribe(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
+    def unsubscribe(context: SessionContext, argv: list[bytes]) -> Any:
+        return _tell(context, context.node.channels.unsubscribe(context.session, kind, argv[1:]))
+
+    return unsubscribe
+
+
+def _publish(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
+    def publish(context: SessionContext, argv: list[bytes]) -> Any:
+        by_proxy = context.session.id <= 0  # a script's session, or a guest
+        return context.node.channels.publish(kind, argv[1], argv[2], by_proxy=by_proxy)
+
+    return publish
+
+
+_listening(
+    "SUBSCRIBE", -2, since="2.0.0", summary="Hear what is published to channels", syntax="channel...",
+    complexity="O(N) where N is the number of channels to subscribe to.",
+)(_subscribe(NAMED))  # fmt: skip
+_listening(
+    "PSUBSCRIBE", -2, since="2.0.0", summary="Hear what is published to channels whose names match patterns",
+    syntax="{pattern}...", complexity="O(N) where N is the number of patterns.",
+)(_subscribe(PATTERN))  # fmt: skip
+_listening(
+    "SSUBSCRIBE", -2, since="7.0.0", summary="Hear what is published to shard channels", syntax="shardchannel...",
+    complexity="O(N) where N is the number of shard channels to subscribe to.", keys=(1, -1, 1), access="not_key",
+)(_subscribe(SHARD))  # fmt: skip
+_listening(
+    "UNSUBSCRIBE", -1, since="2.0.0", summary="Hear no more of channels, or of none at all", syntax="[channel...]",
+    complexity="O(N) where N is the number of channels.",
+)(_unsubscribe(NAMED))  # fmt: skip
+_listening(
+    "PUNSUBSCRIBE", -1, since="2.0.0", summary="Hear no more by patterns, or by none at all", syntax="[pattern...]",
+    complexity="O(N) where N is the number of patterns.",
+)(_unsubscribe(PATTERN))  # fmt: skip
+_listening(
+    "SUNSUBSCRIBE", -1, since="7.0.0", summary="Hear no more of shard channels, or of none at all",
+    syntax="[shardchannel...]", complexity="O(N) where N is the number of shard channels.", keys=(1, -1, 1),
+    access="not_key",
+)(_unsubscribe(SHARD))  # fmt: skip
+_publishing(
+    "PUBLISH", 3, since="2.0.0", summary="Send a message to all who listen to a channel", syntax="channel message",
+    complexity="O(N+M) where N is the number of clients subscribed to the receiving channel and M is the total number "
+    "of subscribed patterns (by any client).",
+)(_publish(NAMED))  # fmt: skip
+_publishing(
+    "SPUBLISH", 3, since="7.0.0", summary="Send a message to all who listen to a shard channel",
+    syntax="shardchannel message", keys=(1, 1, 1), access="not_key",
+    traits="in_place pauses_with_writes publishes to_shard_channel",
+    complexity="O(N) where N is the number of clients subscribed to the receiving shard channel.",
+)(_publish(SHARD))  # fmt: skip
+
+container(
+    "PUBSUB", -2, group="pubsub", since="2.8.0", summary="Who listens to what at this node", help_since="6.2.0",
+    usages={
+        "CHANNELS": "[<pattern>]", "NUMPAT": "", "NUMSUB": "[<channel> ...]", "SHARDCHANNELS": "[<pattern>]",
+        "SHARDNUMSUB": "[<shardchannel> ...]", "HELP": "",
+    },
+)  # fmt: skip
+
+
+def _names(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
+    def names(context: SessionContext, argv: list[bytes]) -> Any:
+        if len(argv) > 3:
+            raise errors.wrong_subcommand(argv)
+        found = context.node.channels.names(kind)
+        return list(filter(matcher(argv[2]), found)) if len(argv) == 3 else found
+
+    return names
+
+
+def _numbers(kind: ChannelKind) -> Callable[[SessionContext, list[bytes]], Any]:
+    def numbers(context: SessionContext, argv: list[bytes]) -> Any:
+        channels = context.node.channels
+        return [each for name in argv[2:] for each in (name, channels.listeners(kind, name))]
+
+    return numbers
+
+
+_looking(
+    "PUBSUB CHANNELS", -2, since="2.8.0", summary="List the channels that somebody listens to", syntax="[pattern]",
+    complexity="O(N) where N is the number of active channels.",
+)(_names(NAMED))  # fmt: skip
+_looking(
+    "PUBSUB SHARDCHANNELS", -2, since="7.0.0", summary="List the shard channels that somebody listens to",
+    syntax="[pattern]", complexity="O(N) where N is the number of active shard channels.",
+)(_names(SHARD))  # fmt: skip
+_looking(
+    "PUBSUB NUMSUB", -2, since="2.8.0", summary="Count the clients that listen to each of these channels",
+    syntax="[channel...]", complexity="O(N) where N is the number of requested channels.",
+)(_numbers(NAMED))  # fmt: skip
+_looking(
+    "PUBSUB SHARDNUMSUB", -2, since="7.0.0", summary="Count the clients that listen to each of these shard channels",
+    syntax="[shardchannel...]", complexity="O(N) where N is the number of requested shard channels.",
+)(_numbers(SHARD))  # fmt: skip
+
+
+@_looking("PUBSUB NUMPAT", 2, since="2.8.0", summary="Count the patterns by which somebody listens")
+def numpat(context: SessionContext, argv: list[bytes]) -> Any:
+    return context.node.channels.count(PATTERN)

@@ -1,0 +1,143 @@
+"""Scripts: EVAL, SCRIPT and their kin (Redis: script.c, eval.c)."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from redraft.commands.context import Context
+from redraft.commands.key_finders import numkeys_at
+from redraft.commands.table import command, container
+from redraft.errors import CommandError
+from redraft.levels import SCRIPTS
+from redraft.node.clients.session import NO_REPLY
+from redraft.node.scripts.runner import Scripts
+from redraft.node.session_context import SessionContext
+from redraft.resp.reply import OK
+from redraft.shard.speculation import Trial
+
+_ONE_SUCCEEDS = ("request_policy:all_shards", "response_policy:one_succeeded")
+
+_script = partial(command, group="scripting", since="2.6.0", acl="scripting")
+
+KEYS = "We cannot tell how the keys will be used so we assume the worst, "
+_call = partial(
+    command, group="scripting", acl="scripting", complexity="Depends on the script that is executed.", level=SCRIPTS,
+    find_keys=numkeys_at(2, least=0),
+)  # fmt: skip
+CALLED = "noscript stale skip_monitor no_mandatory_keys movablekeys"
+
+
+def eval_run(trial: Trial, argvs: list[list[bytes]], *, by_sha: bool = False) -> list[Any] | None:
+    """EVALs or EVALSHAs in a row."""
+    return scripts_of(trial).write_series(trial, argvs, by_sha=by_sha)
+
+
+@_call(
+    "EVAL", -3, CALLED, since="2.6.0", summary="Run a Lua script", syntax="script numkeys [key...] [arg...]",
+    access=f"RW access update:{KEYS}RW and UPDATE", traits="tried carries_script", run=eval_run,
+)  # fmt: skip
+def eval_(trial: Trial, argv: list[bytes]) -> Any:
+    return trial.surroundings.write(trial, argv, by_sha=False)
+
+
+@_call(
+    "EVALSHA", -3, CALLED, since="2.6.0", summary="Run a Lua script that was sent before, by its SHA-1",
+    syntax="sha1 numkeys [key...] [arg...]", access="RW access update", traits="tried names_script",
+    run=partial(eval_run, by_sha=True),
+)  # fmt: skip
+def evalsha(trial: Trial, argv: list[bytes]) -> Any:
+    return trial.surroundings.write(trial, argv, by_sha=True)
+
+
+@_call(
+    "EVAL_RO", -3, f"readonly {CALLED}", since="7.0.0", summary="Run a Lua script that only reads",
+    syntax="script numkeys [key...] [arg...]", access=f"RO access:{KEYS}RO and ACCESS",
+    traits="walks_keys carries_script",
+)  # fmt: skip
+def eval_ro(context: Context, argv: list[bytes]) -> Any:
+    return context.scripts.read(context, argv, by_sha=False)
+
+
+@_call(
+    "EVALSHA_RO", -3, f"readonly {CALLED}", since="7.0.0", traits="walks_keys names_script",
+    summary="Run a Lua script that only reads and was sent before, by its SHA-1",
+    syntax="sha1 numkeys [key...] [arg...]", access="RO access",
+)  # fmt: skip
+def evalsha_ro(context: Context, argv: list[bytes]) -> Any:
+    return context.scripts.read(context, argv, by_sha=True)
+
+
+def scripts_of(trial: Trial) -> Scripts:
+    """The runner of a trial's scripts."""
+    assert isinstance(trial.surroundings, Scripts)
+    return trial.surroundings
+
+
+container(
+    "SCRIPT", -2, group="scripting", since="2.6.0", summary="The scripts that can be called by their SHA-1",
+    help_acl="scripting",
+)  # fmt: skip
+
+
+@_script(
+    "SCRIPT LOAD", 3, "noscript stale", summary="Remember a script, to be called by its SHA-1", syntax="script",
+    complexity="O(N) with N being the length in bytes of the script body.", level=SCRIPTS, traits="tried",
+    tips=("request_policy:all_nodes", "response_policy:all_succeeded"),
+)  # fmt: skip
+def script_load(trial: Trial, argv: list[bytes]) -> Any:
+    script = scripts_of(trial).compile(argv[2])
+    trial.record([b"REDRAFT", b"SCRIPT", argv[2]])
+    return script.sha.encode()
+
+
+@_script(
+    "SCRIPT FLUSH", -2, "noscript", summary="Forget all scripts", traits="tried",
+    tips=("request_policy:all_nodes", "response_policy:all_succeeded"), syntax="async=[ASYNC|SYNC]^6.2.0",
+    complexity="O(N) with N being the number of scripts in cache",
+)  # fmt: skip
+def script_flush(trial: Trial, argv: list[bytes]) -> Any:
+    check_flush_mode(argv, "ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+    trial.record([b"REDRAFT", b"FORGET"])  # also where the log knows none: nodes may have seen some
+    return OK
+
+
+@_script(
+    "SCRIPT EXISTS", -3, "noscript", summary="Tell which scripts can be called by their SHA-1", traits="for_leader",
+    complexity="O(N) where N is the number of scripts asked for.",
+    tips=("request_policy:all_shards", "response_policy:agg_logical_and"), syntax="sha1...",
+)  # fmt: skip
+def script_exists(context: SessionContext, argv: list[bytes]) -> Any:
+    return [int(context.node.scripts.knows(name)) for name in argv[2:]]
+
+
+@_script(
+    "SCRIPT DEBUG", 3, "noscript", summary="The Lua debugger, which is not offered", syntax="mode=(YES|SYNC|NO)",
+    since="3.2.0",
+)  # fmt: skip
+def script_debug(context: SessionContext, argv: list[bytes]) -> Any:
+    if argv[2].lower() == b"no":
+        return OK
+    raise CommandError("ERR scripts run here without a debugger: try them on a Redis of your own with redis-cli --ldb")
+
+
+@_script(
+    "SCRIPT KILL", 2, "noscript allow_busy", summary="End the script that runs", tips=_ONE_SUCCEEDS, traits="for_leader"
+)
+def script_kill(context: SessionContext, argv: list[bytes]) -> Any:
+    return kill_script(context, argv, is_function=False)
+
+
+def kill_script(context: SessionContext, argv: list[bytes], *, is_function: bool) -> Any:
+    """Kill the script that runs at this node, or else one that blocks another node. Raises CommandError."""
+    node = context.node
+    if not node.busy.is_running and not context.in_transaction and node.forwarding.forward_kill(context.session, argv):
+        return NO_REPLY
+    node.busy.kill(is_function=is_function)
+    return OK
+
+
+def check_flush_mode(argv: list[bytes], refusal: str) -> None:
+    """Accept ASYNC or SYNC as the mode of a flush; raise `refusal` for anything else."""
+    if len(argv) > 2 and (len(argv) > 3 or argv[2].lower() not in (b"sync", b"async")):
+        raise CommandError(refusal)

@@ -1,0 +1,117 @@
+"""SYNC, PSYNC, REPLCONF and REDRAFT EXPORT: the client is sent a copy in Redis's own form (Redis: replication.c).
+
+`redis-cli --rdb` says SYNC, other tools PSYNC, and they hang up when they have the copy. No changes follow. So a Redis
+that wants to be a replica is refused: it would take an old copy for the present. It is known by `REPLCONF capa psync2`,
+which tools do not say.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from redraft.commands import parse
+from redraft.commands.errors import SYNTAX
+from redraft.commands.table import command
+from redraft.errors import CommandError
+from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.clients.sync_request import Parts
+from redraft.node.session_context import SessionContext
+from redraft.node.shards.context import Side
+from redraft.resp.reply import OK
+
+_ELSEWHERE = "ERR this node does not have all shards: say redraft export, which asks the others, too"
+_NOT_LED = "ERR another node leads shard {shard}: ask that one"
+LOOK_NS, LOOKS = 20_000_000, 50
+_OPTIONS = (b"capa", b"rdb-only", b"rdb-filter-only", b"listening-port", b"ip-address")
+REPLICA, NO_KEYS, NO_FUNCTIONS = "replica", "no-keys", "no-functions"
+"""Flags of a session: what it is, and what it wants to be left out of its copy."""
+NO_REPLICAS = "NOMASTERLINK a copy can be had here, but no changes follow it: see redraft export and redraft changes"
+"""A Redis that gets this error retries each second. After any other it would retry at once, hundreds of times."""
+
+
+@command(
+    "SYNC", 1, "admin noscript no_async_loading no_multi", group="server", since="1.0.0",
+    summary="Be sent a copy of everything, as a file of RDB", traits="after_replies in_place",
+)  # fmt: skip
+def sync(context: SessionContext, argv: list[bytes]) -> Any:
+    node, session = context.node, context.session
+    if REPLICA in session.flags:
+        raise CommandError(NO_REPLICAS)
+    if not all(side.shard.raft.id in side.shard.raft.conf.members() for side in node.sides):
+        raise CommandError(_ELSEWHERE)
+    parts = Parts(keys=NO_KEYS not in session.flags, functions=NO_FUNCTIONS not in session.flags)
+    node.copier.begin(session, [side.shard.group for side in node.sides], parts, is_file=True)
+    node.desk.block(session, Blocked("copy"))
+    return NO_REPLY
+
+
+@command(
+    "PSYNC", -3, "admin noscript no_async_loading no_multi", group="server", since="2.8.0",
+    summary="Be sent a copy of everything, as after SYNC, behind a line about it", traits="after_replies in_place",
+    syntax="replicationid offset",
+)  # fmt: skip
+def psync(context: SessionContext, argv: list[bytes]) -> Any:
+    reply = sync(context, argv)
+    node = context.node
+    context.session.out.append(b"+FULLRESYNC %s %d\r\n" % (node.run_id.encode(), node.shard.applied.index))
+    return reply
+
+
+@command(
+    "REPLCONF", -1, "admin noscript loading stale allow_busy", group="server", since="3.0.0",
+    summary="Say before SYNC what a client understands, and what it wants", traits="in_place",
+)  # fmt: skip
+def replconf(context: SessionContext, argv: list[bytes]) -> Any:
+    if len(argv) % 2 == 0:
+        raise CommandError(SYNTAX)
+    for name, value in zip(argv[1::2], argv[2::2], strict=True):
+        if name.lower() not in _OPTIONS:
+            raise CommandError(f"ERR Unrecognized REPLCONF option: {name.decode('latin-1')}")
+        if (name.lower(), value.lower()) == (b"capa", b"psync2"):
+            context.session.flags.add(REPLICA)
+        if name.lower() == b"rdb-filter-only":
+            _leave_out(context.session, value)
+    return OK
+
+
+def _leave_out(session: Session, wanted: bytes) -> None:
+    """Have only `wanted` in the copy: functions, or nothing. Raises CommandError."""
+    session.flags |= {NO_KEYS, NO_FUNCTIONS}
+    for word in wanted.split():
+        if word.lower() != b"functions":
+            raise CommandError(f"ERR Unsupported rdb-filter-only option: {word.decode('latin-1')}")
+        session.flags.discard(NO_FUNCTIONS)
+
+
+@command(
+    "REDRAFT EXPORT", 3, "noscript no_multi admin", group="server", since="7.0.0", acl="admin dangerous",
+    summary="Be sent the records of a shard that this node leads, as they stand in a file of RDB",
+    traits="after_replies in_place",
+)  # fmt: skip
+def export(context: SessionContext, argv: list[bytes]) -> Any:
+    node, session = context.node.whole, context.session
+    number = parse.integer_in(argv[2], 1, len(node.sides), f"ERR the shards are 1 to {len(node.sides)}")
+    side = node.sides[number - 1]
+    node.desk.block(session, Blocked("copy"))
+    _begin(node, session, side, next(node.desk.moments), LOOKS)
+    return NO_REPLY
+
+
+def _begin(node: Side, session: Session, side: Side, asked_at: int, looks: int) -> None:
+    """Begin the copy once this node serves the shard, or has a read index from after the moment `asked_at`."""
+    if session.closed:
+        return
+    may_read = side.leadership.permission() is not None or side.reads.confirmed_as_of > asked_at
+    if not may_read and side.shard.raft.leader is not None and looks:
+        side.stir()
+        side.reads.ask_majority()
+        again = partial(_begin, node, session, side, asked_at, looks - 1)
+        node.desk.timers.at(node.clock.monotonic_ns() + LOOK_NS, again)
+        return
+    try:
+        if not may_read:
+            raise CommandError(_NOT_LED.format(shard=side.shard.group))
+        node.copier.begin(session, [side.shard.group], is_file=False)
+    except CommandError as error:
+        node.desk.unblock(session, error)

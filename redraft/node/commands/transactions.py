@@ -1,0 +1,87 @@
+"""Transactions: MULTI EXEC DISCARD WATCH UNWATCH (Redis: multi.c).
+
+A transaction's writes are one run in one log entry, so they are applied all together or not at all; see
+`node.replica.watches` for how WATCH decides.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from redraft.commands import errors
+from redraft.commands.table import command
+from redraft.errors import CommandError
+from redraft.node.clients.session import NO_REPLY
+from redraft.node.commands.debug import sleep_first
+from redraft.node.session_context import SessionContext
+from redraft.resp.reply import OK
+
+_FLAGS = "noscript loading stale fast allow_busy"
+
+
+@command(
+    "MULTI", 1, _FLAGS, group="transactions", since="1.2.0", acl="transaction",
+    summary="Queue the commands that follow, to be executed together", traits="not_queued",
+)  # fmt: skip
+def multi(context: SessionContext, argv: list[bytes]) -> Any:
+    session = context.session
+    if session.multi is not None:
+        raise CommandError(errors.NESTED_MULTI)
+    session.begin_multi([])
+    return OK
+
+
+@command(
+    "EXEC", 1, "noscript loading stale skip_slowlog", group="transactions", since="1.2.0", acl="transaction",
+    summary="Execute the queued commands, unless a watched key was changed",
+    complexity="Depends on commands in the transaction", traits="not_queued executes_queue",
+)  # fmt: skip
+def exec_(context: SessionContext, argv: list[bytes]) -> Any:
+    node, session = context.node, context.session
+
+    def wake() -> None:
+        node.desk.unblock(session, NO_REPLY)
+        session.reply(node.exec.execute(session, node.leadership.permission()))
+
+    if not (session.multi_failed or session.watch_dirty) and sleep_first(node, session, wake):
+        return NO_REPLY
+    return node.exec.execute(session, context.permission)
+
+
+@command(
+    "DISCARD", 1, _FLAGS, group="transactions", since="2.0.0", acl="transaction",
+    summary="Forget the queued commands", complexity="O(N), when N is the number of queued commands",
+    traits="not_queued",
+)  # fmt: skip
+def discard(context: SessionContext, argv: list[bytes]) -> Any:
+    session = context.session
+    if session.multi is None:
+        raise CommandError(errors.DISCARD_WITHOUT_MULTI)
+    session.end_multi()
+    context.node.unwatch(session)
+    return OK
+
+
+@command(
+    "WATCH", -2, _FLAGS, group="transactions", since="2.2.0", acl="transaction", keys=(1, -1, 1), access="RO",
+    summary="Make the next EXEC fail if one of the keys is changed before it", complexity="O(1) for every key.",
+    syntax="key...", traits="after_replies not_queued watches for_leader",
+)  # fmt: skip
+def watch(context: SessionContext, argv: list[bytes]) -> Any:
+    session = context.session
+    if session.multi is not None:
+        raise CommandError(errors.WATCH_INSIDE_MULTI)
+    node = context.node
+    if not session.watch_dirty:
+        for key in argv[1:]:
+            node.watches.watch(session, session.database, key, node.state_ms, node.shard.unapplied())
+    return OK
+
+
+@command(
+    "UNWATCH", 1, _FLAGS, group="transactions", since="2.2.0", acl="transaction",
+    summary="Watch no key any more", traits="unwatches for_leader",
+)  # fmt: skip
+def unwatch(context: SessionContext, argv: list[bytes]) -> Any:
+    context.node.watches.unwatch(context.session)
+    return OK

@@ -1,0 +1,59 @@
+"""WAIT and WAITAOF: whether other nodes have a client's writes (Redis: replication.c). See node/replica/durability_waits.py."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from redraft.commands import errors, parse
+from redraft.commands.table import command
+from redraft.common.integers import INT64_MAX
+from redraft.errors import CommandError
+from redraft.node.replica.durability_waits import Wanted
+from redraft.node.session_context import SessionContext
+
+_TIMEOUT_NOT_AN_INTEGER = "ERR timeout is not an integer or out of range"
+_NOT_ALWAYS = "ERR WAITAOF cannot be used when numlocal is set but appendfsync is not always."
+
+
+def _timeout_ms(word: bytes) -> int:
+    timeout = parse.integer(word, _TIMEOUT_NOT_AN_INTEGER)
+    if timeout < 0:
+        raise CommandError(errors.TIMEOUT_NEGATIVE)
+    return timeout
+
+
+def _last_write(context: SessionContext) -> int:
+    return context.session.written.get(context.node.shard.group, 0)
+
+
+def _wait(context: SessionContext, wanted: Wanted, timeout_ms: int) -> Any:
+    waits = context.node.durability_waits
+    if context.in_transaction:
+        return wanted.reply(waits.durable(wanted.write_index))
+    return waits.wait(context.session, wanted, timeout_ms)
+
+
+@command(
+    "WAIT", 3, "noscript", group="generic", since="3.0.0", acl="connection",
+    summary="Wait until so many other nodes have the connection's writes on disk; tell how many have",
+    tips=("request_policy:all_shards", "response_policy:agg_min"), syntax="numreplicas timeout:integer",
+    traits="after_replies for_leader may_wait",
+)  # fmt: skip
+def wait(context: SessionContext, argv: list[bytes]) -> Any:
+    others = parse.integer(argv[1])
+    timeout_ms = _timeout_ms(argv[2])
+    return _wait(context, Wanted(_last_write(context), 0, others, lambda durable: durable.others), timeout_ms)
+
+
+@command(
+    "WAITAOF", 4, "noscript", group="generic", since="7.2.0", acl="connection",
+    summary="Wait until the leader and so many other nodes have the connection's writes on disk; tell how many have",
+    tips=("request_policy:all_shards", "response_policy:agg_min"), traits="after_replies for_leader may_wait",
+)  # fmt: skip
+def waitaof(context: SessionContext, argv: list[bytes]) -> Any:
+    here = parse.integer_in(argv[1], 0, 1, errors.OUT_OF_RANGE)
+    others = parse.integer_in(argv[2], 0, INT64_MAX, errors.MUST_BE_POSITIVE)
+    timeout_ms = _timeout_ms(argv[3])
+    if here and context.node.settings.appendfsync != "always":
+        raise CommandError(_NOT_ALWAYS)
+    return _wait(context, Wanted(_last_write(context), here, others, list), timeout_ms)

@@ -1,0 +1,1 @@
+"""Executes commands at a shard that this node may serve."""

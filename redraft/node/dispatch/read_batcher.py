@@ -1,0 +1,135 @@
+"""Reads that many clients have sent alike: executed in one go, which costs half of one after the other.
+
+Equal writes that follow each other in a batch form one run anyway (`shard.batch`). Reads are in no batch, so they are
+gathered here: at a follower until it knows how new its data must be (`reads`), at the leader until the tick has read
+all input (`take`). The node checks that it may still serve them when it executes them, never before.
+
+Invariant (`check`): a session that waits here is blocked, and waits here once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import chain
+from operator import attrgetter
+from typing import TYPE_CHECKING, Protocol
+
+from redraft.commands.command import Command
+from redraft.node.base.read_permit import OutdatedPermissionError, Permission
+from redraft.node.clients.registry import HELD, Desk
+from redraft.node.clients.session import Session
+from redraft.resp.encoder import encode_each
+
+if TYPE_CHECKING:
+    from redraft.node.clients.scheduler import Turns
+    from redraft.node.replica.leadership import Leadership
+    from redraft.shard.shard import Shard
+
+Reading = tuple[Session, list[list[bytes]], Command | None]
+"""What a session has sent; and the command that all of it calls, where that is known."""
+Kind = tuple[Command, int, int]
+"""What is executed in one go: a command, the database and the protocol."""
+_ARRIVAL = attrgetter("arrival")
+
+
+class Alone(Protocol):
+    """Executes each session's reads separately."""
+
+    def execute_alone(self, reads: list[Reading], permission: Permission | None) -> None: ...
+
+
+class Host(Protocol):
+    """What this module needs from the node."""
+
+    desk: Desk
+    leadership: Leadership
+    plain: bool
+    shard: Shard
+    turns: Turns
+
+    @property
+    def reads(self) -> Alone: ...
+
+    def visit(self) -> None: ...
+
+
+class Crowd:
+    """The reads of one shard that this node gathers to execute them together."""
+
+    def __init__(self, node: Host) -> None:
+        self._node = node
+        self.gathered: dict[Kind, list[Reading]] = {}
+        """The reads that this node executes as the leader before the tick ends."""
+
+    def take(self, session: Session, commands: list[list[bytes]], command: Command) -> None:
+        """This node serves: execute reads before the tick is over, with those of others."""
+        Desk.hold(session)
+        kind = (command, session.database, session.protocol)
+        if (alike := self.gathered.get(kind)) is not None:
+            alike.append((session, commands, command))
+        else:
+            self._node.visit()
+            self.gathered[kind] = [(session, commands, command)]
+
+    def execute(self) -> None:
+        """Execute what was taken."""
+        node = self._node
+        gathered, self.gathered = self.gathered, {}
+        node.desk.is_crowded = False
+        permission = node.leadership.standing or node.leadership.permission()
+        for kind, alike in gathered.items():
+            left = self._execute_kind(kind, alike, permission) if permission is not None and node.plain else alike
+            node.reads.execute_alone(left, permission)
+
+    def give_up(self) -> list[Reading]:
+        """Remove and return the gathered reads, since their slots may have left this shard."""
+        gathered, self.gathered = self.gathered, {}
+        return [each for alike in gathered.values() for each in alike]
+
+    def execute_alike(self, reads: Iterable[Reading], permission: Permission) -> list[Reading]:
+        """Execute reads, each kind in one go. Returns those that must be executed separately."""
+        left: list[Reading] = []
+        kinds: dict[Kind, list[Reading]] = {}
+        for reading in reads:
+            session, commands, command = reading
+            if command is None or (len(commands) > 1 and len(commands) > self._node.turns.next_look(command)):
+                left.append(reading)
+            else:
+                kinds.setdefault((command, session.database, session.protocol), []).append(reading)
+        for kind, alike in kinds.items():
+            left += self._execute_kind(kind, alike, permission)
+        return left
+
+    def _execute_kind(self, kind: Kind, alike: list[Reading], permission: Permission) -> list[Reading]:
+        """Execute the reads of one kind from many sessions. Returns those that cannot be executed together. Raises
+        OutdatedPermissionError."""
+        command, database, protocol = kind
+        shard, answer = self._node.shard, self._node.desk.answer
+        left = [each for each in alike if not each[0].plain or each[0].segments]
+        if left:
+            alike = [each for each in alike if each[0].plain and not each[0].segments]
+            if not alike:
+                return left
+        sessions, runs, _ = zip(*alike, strict=True)
+        if permission.as_of < (arrival := max(map(_ARRIVAL, sessions))):
+            raise OutdatedPermissionError(permission, arrival)
+        argvs = list(chain.from_iterable(runs))
+        if shard.present.finds_due(command, argvs, database):
+            return left + alike
+        takers = list(zip(sessions, map(len, runs), strict=True))
+        replies = encode_each(shard.read_for(takers, command, argvs, database), protocol)
+        if len(replies) == len(takers):
+            for session, reply in zip(sessions, replies, strict=True):
+                answer(session, reply)
+            return left
+        position = 0
+        for session, own in takers:
+            answer(session, b"".join(replies[position : position + own]))
+            position += own
+        return left
+
+    def check(self) -> None:
+        """Assert the invariant."""
+        sessions = [session for alike in self.gathered.values() for session, _, _ in alike]
+        assert len(sessions) == len(set(sessions))
+        assert all(session.blocked is HELD or session.closed for session in sessions)

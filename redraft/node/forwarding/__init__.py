@@ -1,0 +1,1 @@
+"""Serves commands for a shard that another node leads."""

@@ -1,0 +1,1 @@
+"""Inputs and periodic work of a node's event loop."""

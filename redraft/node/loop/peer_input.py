@@ -1,0 +1,373 @@
+"""What other nodes say: their links to here, and what becomes of each frame that comes over them.
+
+A frame is taken apart in an order that matters: Raft's messages first, so that what is passed on in the same frame
+finds whoever leads now. A node that sends something other than frames is not obeyed but cut off; it may dial again.
+
+Invariant: a node has one link to here that counts, its newest.
+
+What this leaves out: how a link comes to be trusted (`peer_greeting`), and what this node says itself (`peers`).
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from itertools import repeat
+from typing import TYPE_CHECKING, Protocol
+
+from redraft.ids import FIRST_SHARD_GROUP, NodeId, Term, group_name
+from redraft.node.transport.clock_messages import ShardWords
+from redraft.node.transport.framing import FrameError
+from redraft.node.transport.outbox import Frame, ReadIndex, refusal
+from redraft.raft.errors import DivergedError
+from redraft.raft.messages import AnyMessage, Heartbeat, HeartbeatReply, InstallSnapshot, tells_of_waking
+
+if TYPE_CHECKING:
+    from redraft.cluster.metadata_group import ConfigGroup
+    from redraft.common.clock import Clock
+    from redraft.common.log_throttle import Often
+    from redraft.ids import Index
+    from redraft.node.clients.pubsub import Channels
+    from redraft.node.clients.registry import Desk
+    from redraft.node.clients.session import Session
+    from redraft.node.forwarding.forwarder import Forwarding
+    from redraft.node.forwarding.read_index import Reads
+    from redraft.node.forwarding.request_handler import Guests
+    from redraft.node.loop.quiescence import Resting
+    from redraft.node.migration.payload_elision import Abridging
+    from redraft.node.peers.amnesia import Memory
+    from redraft.node.peers.bootstrap import Founding
+    from redraft.node.peers.clock_offsets import WallClocks
+    from redraft.node.peers.fencing import Door
+    from redraft.node.peers.inbound import IncomingLink, PulseLink
+    from redraft.node.peers.metadata_proposals import ConfigChanges
+    from redraft.node.replica.eviction import Evictor
+    from redraft.node.replica.flusher import Flusher
+    from redraft.node.replica.leadership import Leadership
+    from redraft.node.replica.shard_clock import Clocks
+    from redraft.node.stats.recorder import Observer
+    from redraft.node.transport.link_state import Link
+    from redraft.node.transport.liveness import Liveness
+    from redraft.node.transport.outbox import Peers
+    from redraft.node.transport.watermarks import Standing
+    from redraft.raft.member import RaftNode
+    from redraft.shard.shard import Shard
+
+log = logging.getLogger("redraft.node")
+
+
+class Hears(Protocol):
+    """A shard's replica at this node."""
+
+    is_deaf: bool
+
+
+class Side(Protocol):
+    """What this module needs from a node's side of a shard."""
+
+    clocks: Clocks
+    evictor: Evictor
+    flusher: Flusher
+    forwarding: Forwarding
+    guests: Guests
+    leadership: Leadership
+    prepared_snapshot: Index | None
+    reads: Reads
+    rests: bool
+    shard: Shard
+
+    @property
+    def replica(self) -> Hears: ...
+
+    def stir(self) -> None: ...
+
+    def visit(self) -> None: ...
+
+
+class Host(Protocol):
+    """What this module needs from the node."""
+
+    abridging: Abridging
+    clock: Clock
+    changes: ConfigChanges
+    channels: Channels
+    config: ConfigGroup
+    desk: Desk
+    door: Door
+    founding: Founding
+    liveness: Liveness
+    memory: Memory
+    observer: Observer
+    often: Often
+    peers: Peers
+    resting: Resting
+    wall_clocks: WallClocks
+
+    @property
+    def awake(self) -> Sequence[Side]: ...
+
+    @property
+    def sides(self) -> Sequence[Side]: ...
+
+    @property
+    def visited(self) -> Sequence[Side]: ...
+
+    @property
+    def id(self) -> NodeId: ...
+
+
+class Incoming:
+    """The links from other nodes to one node."""
+
+    def __init__(self, node: Host) -> None:
+        self._node = node
+        self._sessions: dict[NodeId, Session] = {}
+        """The session of each node's newest link."""
+        self._links: dict[NodeId, IncomingLink] = {}
+        """Each node's newest link."""
+        self._pulses: dict[NodeId, Session] = {}
+        """The session of each node's pulse."""
+        self._early: dict[NodeId, Standing] = {}
+        """What nodes have told about themselves before this one took part in its cluster."""
+        self._leads: dict[int, tuple[NodeId, Term]] = {}
+        """The last announced leader and term of each shard that this node does not hold. Its side may not exist yet."""
+
+    def accept(self, session: Session, link: IncomingLink) -> None:
+        """Another node has proved who it is: frames come from now on. An earlier link of it is of no use any more."""
+        self.cut([link.peer])
+        self._node.wall_clocks.forget(link.peer)
+        self._node.resting.on_link_opened(link.peer)
+        session.link = self._links[link.peer] = link
+        self._sessions[link.peer] = session
+        log.debug("node %d has a link to here", link.peer)
+
+    def accept_pulse(self, session: Session, link: PulseLink) -> None:
+        """Another node's pulse comes from now on, and from no earlier connection."""
+        earlier = self._pulses.get(link.peer)
+        if earlier is not None:
+            earlier.killed = True
+            self._node.desk.outgoing[earlier] = None
+        session.link = link
+        self._pulses[link.peer] = session
+
+    def pulses_from(self) -> list[NodeId]:
+        """The nodes whose pulse has a connection to here."""
+        return list(self._pulses)
+
+    def tell_leader(self, side: Side) -> None:
+        """A side was made: tell its member who leads the shard, if this node has none of its data."""
+        raft, known = side.shard.raft, self._leads.get(side.shard.group)
+        if known is not None and raft.conf.is_unknown:
+            raft.hear_of_leader(*known)
+
+    def linked_sessions(self) -> list[Session]:
+        """The sessions of all links and pulses."""
+        return [*self._sessions.values(), *self._pulses.values()]
+
+    def linked_from(self) -> list[NodeId]:
+        """The nodes that have a link to here."""
+        return list(self._sessions)
+
+    def linked_since_ms(self) -> dict[NodeId, int]:
+        """When each node's link to here was opened, on the monotonic clock."""
+        return {peer: session.connected_ms for peer, session in self._sessions.items()}
+
+    def link_of(self, peer: NodeId) -> IncomingLink | None:
+        """The link of a node to here, if it has one."""
+        return self._links.get(peer)
+
+    def cut(self, peers: list[NodeId]) -> None:
+        """End the links from some nodes."""
+        for peer in peers:
+            session = self._sessions.get(peer)
+            if session is not None and session.link is not None:
+                session.link.close()
+                session.killed = True
+                self._node.desk.outgoing[session] = None
+
+    def on_pulse_lost(self, link: PulseLink) -> None:
+        """A node's pulse has stopped: its silence counts from now on."""
+        session = self._pulses.get(link.peer)
+        if session is not None and session.link is link:
+            del self._pulses[link.peer]
+
+    def on_lost(self, link: IncomingLink) -> None:
+        """No more comes over a link."""
+        session = self._sessions.get(link.peer)
+        if session is not None and session.link is link:
+            del self._sessions[link.peer]
+            del self._links[link.peer]
+            self.on_peer_lost(link.peer)
+            self._node.door.on_lost(link.peer)
+
+    def on_peer_lost(self, peer: NodeId) -> None:
+        """The link from a node is lost: what it has sent, including answers, may never arrive."""
+        self._node.peers.unheard.add(peer)
+        self._node.resting.on_link_lost(peer)
+        self._node.liveness.on_drained(peer)
+        self._node.observer.elsewhere.on_lost(peer)
+        for side in self._node.sides:
+            side.guests.on_link_lost(peer)
+            side.forwarding.on_lost(peer)
+            side.reads.on_lost(peer)
+
+    def receive(self, session: Session, link: Link, data: bytes) -> None:
+        """Take bytes from a link. A link that sends a malformed frame is cut, and that is logged."""
+        try:
+            link.receive(data)
+        except FrameError as error:
+            self._node.often.warning(log, link.peer, "the link of node %d is cut: %s", link.peer, error)
+            session.killed = True
+            self._node.desk.outgoing[session] = None
+
+    def receive_frame(self, sender: NodeId, frame: Frame) -> None:
+        """A frame has come over a link on which `sender` has proved who it is. Raises FrameError, DivergedError."""
+        node, is_late = self._node, False
+        node.peers.unheard.discard(sender)
+        if frame.busy:
+            node.peers.busy[sender] = frame.busy
+        elif node.peers.busy:
+            node.peers.busy.pop(sender, None)
+        if frame.is_abridged:
+            frame = node.abridging.restore(frame)
+        words = None
+        if frame.clocks is not None:
+            words = ShardWords(frame.clocks)
+            node.wall_clocks.on_word(sender, frame.clocks)
+            link = self._links.get(sender)
+            is_late = link is not None and bool(link.run_id) and not link.is_fresh(node.clock.monotonic_ns())
+            for side in node.awake:
+                side.clocks.on_word(words[side.shard.group], is_late=is_late)
+        if not frame.busy:  # BUSY replies must not keep a blocked leader in office
+            node.liveness.on_frame(sender)
+        node.resting.on_frame(sender)
+        if node.founding.under_way and frame.standings:
+            node.founding.on_gone(frame.standings[-1].gone)
+        if node.founding.under_way:
+            self._early.update((sender, standing) for standing in frame.standings)
+        else:
+            # Standings go before their senders' Raft messages, which do not say from which life of a node they come.
+            while self._early:
+                node.memory.on_standing(*self._early.popitem())
+            for standing in frame.standings:
+                node.memory.on_standing(sender, standing)
+        for group, message in frame.raft:
+            if message.sender != sender or message.to != node.id:
+                raise FrameError("a message that is not from here, or not for this node")
+            if not node.founding.under_way:
+                self._step_group(group, message, frame.table_version)
+        if words is not None:
+            for side in node.awake:
+                if sender == side.shard.raft.leader_id:
+                    side.clocks.on_leader_word(words[side.shard.group], is_late=is_late)
+        for group_led, term in frame.leads:
+            self._on_lead(sender, group_led, term)
+        node.door.on_frame(sender, frame)
+        for proposal in frame.proposals:
+            node.changes.on_proposal(sender, proposal)
+        if frame.raft or frame.leads:
+            for side in node.visited:
+                side.leadership.follow()
+        # Before requests and answers: what these cause to be published follows the frame's messages.
+        for published in frame.published:
+            node.channels.order.on_published(sender, published)
+        for word in frame.slow:
+            node.observer.elsewhere.on_word(sender, word)
+        self._take_shards_part(sender, frame)
+        if frame.slow:
+            node.observer.elsewhere.finish()
+
+    def _on_lead(self, leader: NodeId, group: int, term: Term) -> None:
+        """Another node says that it leads a shard which this one should not hold. That may be no news (an older version
+        says so in every tick), and then the shard goes on resting here."""
+        if term >= self._leads.get(group, (leader, term))[1]:
+            self._leads[group] = (leader, term)
+        side = self._find(group)
+        if side is not None and not side.shard.raft.knows_from_outside(leader, term):
+            side.stir()
+            record = self._node.config.table.shards.get(side.shard.group)
+            side.shard.raft.hear_of_leader(leader, term, is_replica=record is not None and leader in record.replicas)
+
+    def _side_of(self, group: int) -> Side | None:
+        """This node's side of a shard, which ticks visit from now on; None if it has no such shard."""
+        side = self._find(group)
+        if side is not None:
+            side.stir()
+        return side
+
+    def _find(self, group: int) -> Side | None:
+        place, sides = group - FIRST_SHARD_GROUP, self._node.sides
+        return sides[place] if 0 <= place < len(sides) else None
+
+    def _take_shards_part(self, sender: NodeId, frame: Frame) -> None:
+        """Hand a frame's requests and answers to their shards' sides. A request for an unknown shard is refused."""
+        peers, side_of = self._node.peers, self._side_of
+        for request in frame.requests:
+            if (side := side_of(request.group)) is not None:
+                side.guests.on_request(sender, request)
+            elif request.commands:
+                peers.send_answer(sender, refusal(request))
+        for interrupt in frame.interrupts:
+            if (side := side_of(interrupt.group)) is not None:
+                side.guests.on_interrupt(sender, interrupt)
+        for answer in frame.answers:
+            if (side := side_of(answer.group)) is not None:
+                side.forwarding.on_answer(sender, answer)
+        groups, epochs = frame.asked_groups or repeat(FIRST_SHARD_GROUP), frame.asked_epochs or repeat(0)
+        for number, group, epoch in zip(frame.asks, groups, epochs, strict=False):
+            if (side := side_of(group)) is not None:
+                side.reads.on_question(sender, number, epoch)
+            else:
+                peers.send_read_index(sender, ReadIndex(number, refused=True, group=group))
+        for read_index in frame.read_indexes:
+            if (side := side_of(read_index.group)) is not None:
+                side.reads.on_read_index(read_index)
+        for told in frame.uses:
+            if (side := side_of(told.group)) is not None:
+                side.evictor.on_uses(told)
+
+    def _step_group(self, group: int, message: AnyMessage, table_version: int) -> None:
+        node = self._node
+        if (side := self._find(group)) is not None:
+            raft = side.shard.raft
+            is_beat = isinstance(message, Heartbeat | HeartbeatReply) and (not side.rests or raft.has_heard(message))
+            if is_beat and not (raft.rests and tells_of_waking(message)):  # the group rests a tick before its side does
+                side.visit()
+            else:
+                side.stir()
+            if side.replica.is_deaf or (isinstance(message, InstallSnapshot) and not _can_install(side, message)):
+                return
+            _step(raft, group, message)
+            side.reads.on_raft_message(message)
+        elif group != node.config.group:
+            # A shard of a later table comes here with that table, and Raft says everything again.
+            table = node.config.table
+            if table_version <= table.version and group not in table.shards:
+                text = "node %d takes this one for a member of shard %d, which is not here"
+                node.often.warning(log, message.sender, text, message.sender, group)
+        elif isinstance(message, InstallSnapshot):
+            raise FrameError("a snapshot of the config group, which has none")
+        else:
+            if node.config.raft.rests and not node.config.raft.has_heard(message):
+                node.resting.config.stir()
+            _step(node.config.raft, group, message)
+
+
+def _can_install(side: Side, message: InstallSnapshot) -> bool:
+    """Whether a snapshot has arrived, and nobody uses the image that it will replace. The leader repeats its message
+    until it is acknowledged. If only the acknowledgement was lost, Raft sends it again and installs nothing."""
+    raft, index = side.shard.raft, message.meta.index
+    if index <= raft.commit_index:
+        return True
+    if side.prepared_snapshot != index:
+        raft.lacks_snapshot(message)
+        return False
+    return not side.flusher.uses_image()
+
+
+def _step(raft: RaftNode, group: int, message: AnyMessage) -> None:
+    """Hand a message to a group's member. Raises DivergedError, with the group's name."""
+    try:
+        raft.step(message)
+    except DivergedError as error:
+        raise DivergedError(f"{group_name(group)}: {error}") from error

@@ -1,0 +1,1 @@
+"""Slot migration between shards."""

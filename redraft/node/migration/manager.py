@@ -1,0 +1,172 @@
+"""The moves of slots that one node carries out: those whose source it leads, one after the other for each shard.
+
+`move_carrier` has the steps of a move. This module begins moves, gives them up when another node leads, and begins them
+anew. It also deletes what a finished move has left behind, some keys at a time.
+
+Invariant: at most one carrier for each move, and only where the source is led.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+from redraft.cluster.slot_moves import Moves, active
+from redraft.commands.slot_moves import MORE, pack_slots
+from redraft.ids import GroupId
+from redraft.node.base.round_robin import Rota
+from redraft.node.base.slot_map import place_of
+from redraft.node.migration.internal_client import Said, Side, Steps, Talk, leads
+from redraft.node.migration.pause_stats import LongPauses
+from redraft.node.migration.payload_elision import PREPARED_KEYS
+from redraft.node.migration.task import FOR_GOOD, Carrier, Host, Progress, is_sealed
+from redraft.node.migration.throttle import FULL_HASTE, MovePace
+from redraft.resp.encoder import encode
+
+if TYPE_CHECKING:
+    from redraft.keyspace.ownership import Ownership
+
+log = logging.getLogger("redraft.cluster")
+
+PAUSE_TICKS = 5
+"""Raft ticks between an attempt that has failed and the next."""
+STUCK_TICKS = 100
+"""Raft ticks until the next attempt, if that is likely to fail as well."""
+QUIET_KEYS = 2048
+"""How many keys a node with few commands indexes by slot at a time: it does so in every tick."""
+TURN_MS = 4
+"""How long a tick works on moves."""
+
+
+class Moving:
+    """One node's part in moves: it carries out those whose source it leads."""
+
+    def __init__(self, node: Host) -> None:
+        self._node = node
+        self._talks: dict[int, Talk] = {}
+        """The talks of the running moves, by move number."""
+        self.progress: dict[int, Progress] = {}
+        self.unprepared: set[GroupId] = set()
+        """The shards whose keys this node is still finding by slot, so that their moves cannot begin."""
+        self._rest: dict[int, int] = {}
+        """Raft ticks until the next attempt of a move."""
+        self._clearing: dict[GroupId, Talk] = {}
+        self._pace = MovePace(node.settings)
+        self._pauses = LongPauses()
+        self._rota = Rota()
+        self._stepped_ms = -1
+        """The start of the last tick that worked on moves."""
+        self.is_held_up = False
+        """Whether moves could go on, and this tick has no time for them."""
+
+    def step(self) -> None:
+        """Continue the moves whose commands were answered. Where this node leads both shards, answers come at once; so
+        work beyond `TURN_MS` waits for the next tick, which then follows immediately."""
+        prepares = bool(self.unprepared) and self._pace.is_quiet()
+        if not self._talks and not self._clearing and not prepares:
+            self.is_held_up = False
+            return
+        node = self._node
+        passed_ms = node.clock.monotonic_ns() // 1_000_000 - node.steady_ms
+        self.is_held_up = self._stepped_ms == node.steady_ms and passed_ms >= TURN_MS
+        if not self.is_held_up:
+            self._stepped_ms = node.steady_ms
+            if prepares:  # a busy node does so once a Raft tick
+                self.unprepared = self._prepare(node.config.table.moves)
+                self.is_held_up = bool(self.unprepared)
+            hastes = [self.progress[number].haste for number in self._talks]
+            has_turn = self._pace.take_turn(node.steady_ms, max([0, *[each for each in hastes if each < FULL_HASTE]]))
+            for number, talk in list(self._talks.items()):
+                if has_turn or self.progress[number].haste >= FULL_HASTE:
+                    talk.step()
+            for talk in list(self._clearing.values()) if has_turn and not node.config.table.recovery else ():
+                talk.step()
+
+    def tick(self) -> None:
+        """A Raft tick: begin what can be begun, and leave what others lead now."""
+        node = self._node
+        table = node.config.table
+        node.peers.abridge_by(node.abridging.abridge if table.moves else None)
+        if table.recovery:
+            return  # it is decided anew who owns which slots
+        for number, talk in list(self._talks.items()):
+            move = table.moves.get(number)
+            if talk.is_over or move is None or not leads(node.sides[place_of(move.source)], talk.term):
+                talk.close()
+                del self._talks[number]
+                is_stuck = number in self.progress and self.progress[number].is_stuck
+                self._rest[number] = STUCK_TICKS if is_stuck else PAUSE_TICKS
+        for number in [each for each in self.progress if each not in table.moves]:
+            del self.progress[number]
+            self._rest.pop(number, None)
+        if table.moves or self._clearing:
+            self._pauses.keep(table.moves)
+            executors = [side.shard.executor for side in node.sides]
+            self._pace.look(sum([each.commands + each.followed for each in executors]), node.steady_ms)
+        unprepared = self.unprepared = self._prepare(table.moves)
+        for number in active(table.moves) if table.moves else ():
+            move = table.moves[number]
+            if max(place_of(move.source), place_of(move.to)) >= len(node.sides):
+                continue  # the shard will be made here in a moment
+            side = node.sides[place_of(move.source)]
+            if unprepared & {move.source, move.to} and not (move.is_cancelled or is_sealed(side, number)):
+                continue  # its keys are still to be found by slot, which a cancelled or sealed move does not need
+            if side.shard.raft.leader is not None:
+                side.stir()  # a shard does not rest while its slots move
+            pause_us = self._pauses.look(number, node.clock.monotonic_ns(), is_sealed=self._is_shut(side, number))
+            most = PAUSE_TICKS if move.is_cancelled else STUCK_TICKS
+            self._rest[number] = max(0, min(self._rest.get(number, 0), most) - 1)
+            if number in self._talks or not side.governs or (self._rest[number] and not is_sealed(side, number)):
+                continue
+            progress = self.progress.get(number)
+            if progress is None:
+                progress = self.progress[number] = Progress(node.clock.monotonic_ns(), side.clocks.now_ms())
+            progress.pause_us = max(progress.pause_us, pause_us)
+            carrier = Carrier(node, number, move, progress, self._pace)
+            self._talks[number] = Talk(node, carrier.steps(), carrier.term)
+        self._clear()
+        self.step()
+
+    def _is_shut(self, side: Side, number: int) -> bool:
+        """Whether commands for the slots of a move wait, as far as a replica of its source knows."""
+        ownership = side.shard.keyspace.ownership
+        leaving = None if ownership is None else ownership.leaving.get(number)
+        return leaving is not None and not leaving.is_given and number not in self._node.slot_map.done
+
+    def _prepare(self, moves: Moves) -> set[GroupId]:
+        """Index or count by slot some keys of the local shards whose slots move, in the order of the moves. Returns the
+        shards that are not finished yet."""
+        groups = dict.fromkeys(group for move in moves.values() for group in (move.source, move.to))
+        sides = [side for group in groups for side in self._node.sides[place_of(group) : place_of(group) + 1]]
+        keys, unprepared = QUIET_KEYS if self._pace.is_quiet() else PREPARED_KEYS, set[GroupId]()
+        for side in sides:
+            keyspace, most = side.shard.keyspace, 0 if unprepared else keys
+            if keyspace.prepare_slots(most) or keyspace.count_slots(most):
+                unprepared.add(side.shard.group)
+        return unprepared
+
+    def _clear(self) -> None:
+        """Begin to delete the keys that finished moves have left behind, where this node leads."""
+        for group in [group for group, talk in self._clearing.items() if talk.is_over]:
+            del self._clearing[group]
+        table = self._node.config.table
+        for side in self._rota.take(self._node.sides, self._node.awake):
+            ownership = side.shard.keyspace.ownership
+            if ownership is None or side.shard.raft.leader is None or side.shard.group in self._clearing:
+                continue
+            numbers = (*ownership.leaving, *ownership.coming)
+            over = [each for each in numbers if each <= table.last_move and each not in table.moves]
+            if over:
+                side.stir()
+            if over and side.governs:
+                steps = _clear_steps(side.shard.group, over[0], ownership)
+                self._clearing[side.shard.group] = Talk(self._node, steps, side.shard.raft.term)
+
+
+def _clear_steps(group: GroupId, number: int, ownership: Ownership) -> Steps:
+    if number in ownership.leaving:  # this tells a recovery that the keys are no longer complete
+        slots = pack_slots(ownership.leaving[number].slots)
+        yield Said(group, [b"REDRAFT", b"DECLINE", b"%d" % number, b"%d" % FOR_GOOD, slots, b""])
+    answer = encode(MORE, 2)
+    while answer == encode(MORE, 2):
+        answer = yield Said(group, [b"REDRAFT", b"CLEAR", b"%d" % number])

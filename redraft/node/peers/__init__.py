@@ -1,0 +1,1 @@
+"""Other nodes: membership, connections, fencing, clock offsets and state-loss detection."""

@@ -1,0 +1,181 @@
+"""The dialling side of the handshake between nodes (see `peer_greeting`). The caller does the IO.
+
+The order: `greeting`; then `on_refused` or `on_answered`, which return the next command; then `on_refused`, or
+`on_accepted` when the other node has said OK. An error from a node that has not proved its identity ends nothing but
+the attempt.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+from redraft.errors import RedraftError
+from redraft.ids import NodeId
+from redraft.levels import INTRODUCTIONS
+from redraft.node.transport.handshake import (
+    OUTCAST,
+    REMOVED,
+    VERSION,
+    Cluster,
+    GreetingError,
+    Introduction,
+    decode_introduction,
+    encode_introduction,
+    is_proof,
+    proof,
+)
+from redraft.node.transport.link_state import Hello
+
+if TYPE_CHECKING:
+    from redraft.cluster.metadata_group import ConfigGroup
+    from redraft.node.peers.bootstrap import Founding
+    from redraft.node.peers.fencing import Door
+    from redraft.node.peers.members import Members
+
+NOT_SO_LONG = "wrong number of arguments"
+"""The answer of a version that knows no introductions."""
+
+
+class Host(Protocol):
+    """What this module needs from the node."""
+
+    cluster: Cluster
+    config: ConfigGroup
+    door: Door
+    founding: Founding
+    members: Members
+
+    @property
+    def id(self) -> NodeId: ...
+
+
+class OutcastError(RedraftError):
+    """A node of the cluster says that this one must not run."""
+
+
+class RemovedError(OutcastError):
+    """This node must not run because it was removed from the cluster."""
+
+
+class Caller(Protocol):
+    """The node that dials, as the handshake needs it. Its pulse process dials in its name, too."""
+
+    @property
+    def id(self) -> NodeId: ...
+
+    @property
+    def cluster(self) -> Cluster: ...
+
+    @property
+    def incarnation(self) -> str: ...
+
+    @property
+    def introduction(self) -> Introduction: ...
+
+    @property
+    def address(self) -> str: ...
+
+    @property
+    def meets_older(self) -> bool:
+        """Whether the cluster may have nodes of versions that know no introductions."""
+
+    def refusal(self, peer: NodeId, incarnation: str, run_id: str) -> str:
+        """Why the process that has answered is not accepted as the node `peer`; empty if it is."""
+
+    def on_accepted(self, peer: NodeId) -> None:
+        """The other node has let this one in. Raises StorageError."""
+
+
+class NodeCaller:
+    """The `Caller` for the node's main process."""
+
+    def __init__(self, node: Host) -> None:
+        self._node = node
+
+    @property
+    def id(self) -> NodeId:
+        return self._node.id
+
+    @property
+    def cluster(self) -> Cluster:
+        return self._node.cluster
+
+    @property
+    def incarnation(self) -> str:
+        return self._node.members.incarnation
+
+    @property
+    def introduction(self) -> Introduction:
+        return self._node.door.introduction
+
+    @property
+    def address(self) -> str:
+        return self._node.members.address(self.id)
+
+    @property
+    def meets_older(self) -> bool:
+        return self._node.config.table.level < INTRODUCTIONS
+
+    def refusal(self, peer: NodeId, incarnation: str, run_id: str) -> str:
+        return self._node.members.refusal(peer, incarnation) or self._node.door.another_is_here(peer, run_id)
+
+    def on_accepted(self, peer: NodeId) -> None:
+        self._node.founding.on_let_in(peer)
+
+
+class Call:
+    """One greeting between two nodes, as the node that dials sees it."""
+
+    def __init__(self, caller: Caller, peer: NodeId, purpose: bytes, nonce: bytes) -> None:
+        """`purpose` is FRAMES, SNAPSHOT or PULSE."""
+        self._caller = caller
+        self._peer = peer
+        self._purpose = purpose
+        self._nonce = nonce
+        self._introduction: bytes | None = encode_introduction(caller.introduction)
+        self._proven = False
+
+    def greeting(self) -> list[bytes]:
+        """The first command."""
+        caller = self._caller
+        numbers = (b"%d" % caller.id, b"%d" % self._peer)
+        words = [b"REDRAFT", b"PEER", VERSION, caller.cluster.id.encode(), *numbers, self._nonce.hex().encode()]
+        return words if self._introduction is None else [*words, self._introduction]
+
+    def on_refused(self, text: str) -> list[bytes]:
+        """The other node has answered with an error. Returns the command to send instead. Raises GreetingError,
+        OutcastError."""
+        if OUTCAST in text and self._proven:
+            kind = RemovedError if text.endswith(REMOVED) else OutcastError
+            raise kind(f"node {self._peer} says: {text.partition(OUTCAST)[2]}")
+        if NOT_SO_LONG in text and self._caller.meets_older and self._introduction is not None and not self._proven:
+            self._introduction = None
+            return self.greeting()
+        raise GreetingError(f"it says: {text}")
+
+    def on_accepted(self) -> None:
+        """OK was answered to the second command. Raises StorageError."""
+        self._caller.on_accepted(self._peer)
+
+    def on_answered(self, reply: object) -> list[bytes]:
+        """The greeting was answered: check the other node's proof, and return the second command. Raises
+        GreetingError."""
+        caller = self._caller
+        parts = 3 if self._introduction is None else 4
+        if not isinstance(reply, list) or len(reply) != parts or not all(isinstance(word, bytes) for word in reply):
+            raise GreetingError("it answers something else than a node does")
+        try:
+            nonces = self._nonce + bytes.fromhex(reply[0].decode("latin-1"))
+        except ValueError as error:
+            raise GreetingError("it answers something else than a node does") from error
+        hello = Hello(caller.id, self._peer, nonces, self._introduction)
+        incarnation, its_told = reply[1].decode("latin-1"), reply[3] if parts == 4 else None
+        if not is_proof(caller.cluster, b"answers", incarnation, hello, its_told, reply[2]):
+            raise GreetingError("it does not know the cluster's secret (without cluster-secret: the password)")
+        if refusal := caller.refusal(self._peer, incarnation, decode_introduction(its_told).run_id):
+            raise GreetingError(refusal)
+        self._proven = True
+        own = caller.incarnation
+        proved = proof(caller.cluster, b"dials", own, hello, self._introduction)
+        address = caller.address.encode()
+        return [b"REDRAFT", b"PROOF", own.encode(), proved, self._purpose, address]

@@ -1,0 +1,1 @@
+"""Reconciles group membership, leadership and shard count with the cluster metadata."""

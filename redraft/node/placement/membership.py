@@ -1,0 +1,332 @@
+"""Changing who is in the cluster: joining, leaving, promotion, hand-over.
+
+The config table says who belongs to the cluster (`cluster.table`). A command changes the table, from any node, and
+waits until that is carried out.
+
+What this leaves out: who is in the cluster (`node.peers.members`), and how the groups follow the table (`node.placement.reconciler`).
+
+Invariant: a session waits here for at most one change, and is blocked meanwhile.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+from redraft.cluster.changes import Admit, Change, Place, Retire, Rise
+from redraft.cluster.descriptions import change_in_words
+from redraft.commands.command import Reply
+from redraft.common.addresses import is_anywhere
+from redraft.errors import CommandError
+from redraft.ids import NO_NODE, GroupId, NodeId, group_name
+from redraft.levels import INCARNATIONS
+from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.raft.errors import NotLeaderError, RaftError
+from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
+from redraft.resp.reply import OK
+
+if TYPE_CHECKING:
+    from redraft.cluster.metadata_group import ConfigGroup
+    from redraft.commands.table import CommandTable
+    from redraft.common.clock import Clock
+    from redraft.common.log_throttle import Often
+    from redraft.node.admission.redirect import Redirect
+    from redraft.node.clients.registry import Desk
+    from redraft.node.loop.peer_input import Incoming
+    from redraft.node.peers.members import Members
+    from redraft.node.peers.metadata_proposals import ConfigChanges
+    from redraft.node.placement.reconciler import Placing
+    from redraft.node.replica.leadership import Leadership
+    from redraft.node.transport.handshake import Cluster
+    from redraft.node.transport.outbox import Peers
+    from redraft.raft.member import RaftNode
+    from redraft.shard.shard import Shard
+
+log = logging.getLogger("redraft.cluster")
+
+SPREAD = (
+    "ERR the leaders of several shards are spread over the nodes by themselves, and a node that is stopped in order"
+    " hands over what it leads"
+)
+PATIENCE_MS = 10_000
+"""How long a command waits until its change is carried out."""
+
+
+class Side(Protocol):
+    """What this module needs from a node's side of a shard."""
+
+    leadership: Leadership
+    redirect: Redirect
+    serves: bool
+    shard: Shard
+
+
+class Host(Protocol):
+    """What this module needs from the node."""
+
+    changes: ConfigChanges
+    clock: Clock
+    cluster: Cluster
+    config: ConfigGroup
+    desk: Desk
+    incoming: Incoming
+    leadership: Leadership
+    members: Members
+    often: Often
+    peers: Peers
+    placing: Placing
+    shard: Shard
+    table: CommandTable
+
+    @property
+    def sides(self) -> Sequence[Side]: ...
+
+    @property
+    def id(self) -> NodeId: ...
+
+    def follow_slots(self) -> None: ...
+
+
+class _PendingChange(NamedTuple):
+    session: Session
+    is_done: Callable[[], bool]
+    reply: Callable[[], Reply]
+    deadline_ns: int
+    doing: str
+    hindrance: Callable[[], str]
+    """Says what is holding the change up, for the timeout error; empty if nothing is known."""
+
+
+def _nothing() -> str:
+    return ""
+
+
+class Membership:
+    """One node's part in changes of the cluster's members."""
+
+    def __init__(self, node: Host) -> None:
+        self._node = node
+        self._pending_changes: list[_PendingChange] = []
+
+    def join(self, session: Session, address: str, incarnation: str, level: int) -> Reply:
+        """Admit a new node, and answer with what it needs to know."""
+        node = self._node
+        if is_anywhere(node.members.address(node.id)):
+            raise CommandError(
+                f"ERR node {node.id}, which was asked, has no address that others reach it at: start it with"
+                " --announce-address HOST:PORT"
+            )
+
+        def reply() -> Reply:
+            table = node.config.table
+            number = table.find(incarnation)
+            if number is None:  # this node was held up, and hears of both at once
+                return CommandError("ERR this node was taken out of the cluster again before it had joined")
+            # Both groups' logs began with who founded the cluster. Of the shard's this node may have only what is
+            # behind a snapshot, and the new one may be sent all of it.
+            founders = node.config.raft.first_conf.voters
+            addresses = [word for each in table.nodes for word in (each, self._node.members.address(each).encode())]
+            told = [number, node.cluster.id.encode(), [*founders], addresses]
+            first_shards = table.first_shards or len(node.sides)  # it hears by the table of those that were added since
+            if level < INCARNATIONS:  # an older version takes no more than it knows of
+                return told + [first_shards, table.copies][: 2 if table.copies else first_shards > 1]
+            # It has no table yet, and must not take a founder that runs on an empty directory for the real one.
+            known = [word for each in table.nodes for word in (each, node.members.incarnation_of(each).encode())]
+            return [*told, first_shards, table.copies, known]
+
+        return self._change(session, Admit(address, incarnation, level), lambda: True, reply, "joining")
+
+    def remove(self, session: Session, number: NodeId, successor: NodeId = NO_NODE) -> Reply:
+        """Take a node out of the cluster; it need not be there. With a successor, that one takes its place."""
+        node = self._node
+        self._check_majority()
+        record = node.config.table.nodes.get(number)
+        if record is not None and successor == NO_NODE:
+            self._check_takes_no_place(number)
+            self._check_majority_without(number)
+        # One that has joined a moment ago may not be in the table of this node yet; whether it is a member is decided
+        # when the change is applied.
+        done = lambda: number not in node.config.table.nodes  # noqa: E731
+        doing = f"node {number}{f' at {record.address}' if record is not None else ''} is leaving"
+        return self._change(session, Retire(number, successor), done, lambda: OK, doing, lambda: self._stuck(number))
+
+    def _stuck(self, leaving: NodeId) -> str:
+        """Words for the timeout error: which shards a node cannot leave, since nobody leads them."""
+        node = self._node
+        stuck = [
+            group
+            for side in node.sides
+            if (group := side.shard.group) in node.config.table.shards_of(leaving)
+            and side.redirect.reached_leader() == NO_NODE
+        ]
+        return f", but nobody leads shard {', '.join(map(str, stuck))}: see redraft status" if stuck else ""
+
+    def place(self, session: Session, group: GroupId, nodes: tuple[NodeId, ...]) -> Reply:
+        """Have a shard held by some nodes, and by no others."""
+
+        def is_done() -> bool:
+            record = self._node.config.table.shards[group]
+            return record.replicas != nodes or not record.leaving
+
+        doing = f"{group_name(group)} is on its way to node {_listed([*nodes])}"
+        return self._change(session, Place(group, nodes), is_done, lambda: OK, doing)
+
+    def change_moves(self, session: Session, change: Change, reply: Callable[[], Reply] | None) -> Reply:
+        """Change which slots are to move; it is done when the table says so."""
+        return self._change(session, change, lambda: True, reply or (lambda: OK), change_in_words(change))
+
+    def catch_up(self, session: Session, reply: Callable[[], Reply]) -> Reply:
+        """Answer once this node's table has all changes that were made before now. The node proposes the feature level
+        that is in use, which changes nothing, and waits until it has applied that."""
+        change = Rise(self._node.config.table.level)
+        return self._change(session, change, lambda: True, reply, "this node catches up with the config table")
+
+    def rebalance(self, session: Session) -> Reply:
+        """Move replicas until all nodes hold equally many. After a timeout, the same command continues the work."""
+        placing = self._node.placing
+        return self._block_until(session, placing.spread, lambda: OK, "replicas are being moved")
+
+    def _check_takes_no_place(self, successor: NodeId) -> None:
+        """Refuse to remove a node that is still to take another's place. Raises CommandError."""
+        for leaving, expected in self._node.config.table.leaving().items():
+            if expected == successor:
+                raise CommandError(
+                    f"ERR node {successor} is to take the place of node {leaving}: if it never will, say redraft"
+                    f" replace {leaving} with another node, or redraft remove {leaving}, and then remove {successor}"
+                )
+
+    def _check_majority_without(self, leaving: NodeId) -> None:
+        """Refuse to remove a node if the other voters that answer are no majority. Raises CommandError."""
+        voters = [each for each in self._node.members.of_all()[1].conf.voters if each != leaving]
+        missing = [each for each in self._node.members.unheard_voters() if each != leaving]
+        if voters and 2 * len(missing) >= len(voters):
+            raise CommandError(
+                f"ERR without node {leaving} there would be no majority, since these do not answer: {_listed(missing)}"
+            )
+
+    def _check_majority(self) -> None:
+        """Refuse a change that would wait for a majority in vain, and say what there is to do. Raises CommandError."""
+        raft, missing = self._node.members.of_all()[1], self._node.members.unheard_voters()
+        if raft.leader_id == NO_NODE and 2 * len(missing) >= len(raft.conf.voters):
+            raise CommandError(
+                f"CLUSTERDOWN there is no majority, since these do not answer: {_listed(missing)}. Start them again; if"
+                " they are gone for good, see redraft recover"
+            )
+
+    def promote(self, session: Session, number: NodeId) -> Reply:
+        """Make a learner of the shard a voter, now."""
+        raft = self._leading()
+        if number not in raft.conf.members():
+            raise CommandError(f"ERR node {number} is not a member")
+        if raft.conf.is_voter(number):
+            raise CommandError(f"ERR node {number} is a voter already")
+        try:
+            change = ConfChange((MemberChange(ChangeKind.ADD_VOTER, number),))
+            index = self._node.placing.change_members(self._node.sides[0], raft, change)
+        except NotLeaderError as error:
+            raise CommandError(f"CLUSTERDOWN {error}") from error
+        except RaftError as error:
+            raise CommandError(f"ERR {error}") from error
+        shard = self._node.shard
+        return self._block_until(
+            session,
+            lambda: shard.applied.index >= index and not shard.applied.conf.outgoing,
+            lambda: OK,
+            "it is being promoted",
+        )
+
+    def transfer(self, number: NodeId) -> Reply:
+        """Begin to hand the shard's leadership over; the reply does not wait for the end. Raises CommandError."""
+        if len(self._node.sides) > 1:
+            raise CommandError(SPREAD)
+        raft = self._leading()
+        if number == raft.id:
+            return OK
+        try:
+            self._node.leadership.hand_over(raft, number)
+        except RaftError as error:
+            raise CommandError(f"ERR {error}") from error
+        return OK
+
+    def _leading(self) -> RaftNode:
+        raft = self._node.shard.raft
+        if raft.leader is None:
+            raise CommandError("CLUSTERDOWN this node does not lead")
+        return raft
+
+    def _change(
+        self,
+        session: Session,
+        change: Change,
+        is_done: Callable[[], bool],
+        reply: Callable[[], Reply],
+        doing: str,
+        hindrance: Callable[[], str] = _nothing,
+    ) -> Reply:
+        """Have a change made and carried out; the session waits."""
+        made: list[bool] = []
+        answer = self._block_until(session, lambda: bool(made) and is_done(), reply, doing, hindrance)
+
+        def on_decided(error: CommandError | None) -> None:
+            if error is None:
+                log.log(logging.DEBUG if isinstance(change, Rise) else logging.INFO, "%s", change_in_words(change))
+                made.append(True)
+            elif any(each.session is session for each in self._pending_changes):
+                self._forget(session)
+                self._node.desk.unblock(session, error)
+
+        self._node.changes.ask(change, on_decided)
+        return answer
+
+    def _block_until(
+        self,
+        session: Session,
+        is_done: Callable[[], bool],
+        reply: Callable[[], Reply],
+        doing: str,
+        hindrance: Callable[[], str] = _nothing,
+    ) -> Reply:
+        deadline_ns = self._node.clock.monotonic_ns() + PATIENCE_MS * 1_000_000
+        self._pending_changes.append(_PendingChange(session, is_done, reply, deadline_ns, doing, hindrance))
+        self._node.desk.block(session, Blocked("members", on_cancel=lambda: self._forget(session)))
+        return NO_REPLY
+
+    def _forget(self, session: Session) -> None:
+        self._pending_changes = [each for each in self._pending_changes if each.session is not session]
+
+    # As things happen.
+
+    def step(self) -> None:
+        """Something was applied or time has passed: answer those who need not wait any more."""
+        if not self._pending_changes:
+            return
+        now_ns = self._node.clock.monotonic_ns()
+        for each in list(self._pending_changes):
+            if each.is_done():
+                self._forget(each.session)
+                self._node.desk.unblock(each.session, each.reply())
+            elif now_ns >= each.deadline_ns:
+                self._forget(each.session)
+                text = f"UNKNOWN it was not done in time: {each.doing}{each.hindrance()}"
+                self._node.desk.unblock(each.session, CommandError(text))
+
+    def on_table_changed(self) -> None:
+        """There may be a new version of the table."""
+        level = self._node.config.table.level
+        if level != self._node.table.level:
+            self._node.table.allow(level)
+            for side in self._node.sides:
+                side.leadership.refresh_thresholds()
+        self._node.follow_slots()
+        self._node.placing.look_soon()
+        self.step()
+
+    def tick(self) -> None:
+        """A Raft tick."""
+        self.step()
+        self._node.placing.tick()
+
+
+def _listed(nodes: list[NodeId]) -> str:
+    return ", ".join(map(str, nodes))

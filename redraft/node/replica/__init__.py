@@ -1,0 +1,1 @@
+"""Services around one replica: leadership, flushing, expiry, eviction, quotas and blocked clients."""

@@ -1,0 +1,240 @@
+"""WATCH: which sessions watch which keys, and what makes their EXEC fail.
+
+Theory. EXEC must fail if a watched key was changed between WATCH and EXEC's own place in the log. What was applied
+before EXEC is proposed is known exactly: the keyspace calls `on_write` just before each change. What was proposed
+earlier and is not applied yet is not known, so a write *aimed* at a watched key makes its watchers suspicious of that
+batch, and EXEC is refused while the batch is unapplied. Refusing without need is allowed (the client tries again); it
+happens only to truly concurrent writes. No versions are stored, and a node without watchers pays nothing.
+
+To a watcher a key that is due does not exist. So the removal of a key that was due from the start changes nothing,
+and neither do FLUSHDB and SWAPDB where there was no key; that there *is* one at EXEC is a change. So a key that came
+with another database and is over by then has changed nothing.
+A key that is over only when the entry gets its time is over for EXEC, too (`until_ms`).
+
+What a script will write is known when it was tried, and exactly (`on_tried`). An EXEC that comes before that, and
+stands behind the script in one batch, is decided in the trial (`shard.batch.Transaction.watched`).
+
+Invariants: `watchers` and each session's `watched` mirror each other; the keyspace calls back exactly while anyone
+watches.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from redraft.commands import errors
+from redraft.commands.command import Command, Kind
+from redraft.commands.table import CommandTable
+from redraft.errors import CommandError
+from redraft.keyspace.database import Database
+from redraft.shard.batch import NEVER_MS, Batch, Transaction
+
+if TYPE_CHECKING:
+    from redraft.keyspace.keyspace import Keyspace
+    from redraft.keyspace.waiters import Place
+    from redraft.node.clients.session import Session
+
+
+class Key(enum.Enum):
+    """Whether a watched key had expired already when the watch began."""
+
+    PLAIN = "plain"
+    DUE = "due"
+    """Its time was over when it began to be watched."""
+    GONE = "gone"
+    """It was due, and has been touched since: removed, or set anew."""
+
+
+@dataclass(slots=True)
+class Watch:
+    """One session's watch of one key."""
+
+    generation: int
+    """The generation of the database when the watch began."""
+    key: Key
+
+
+class Watches:
+    """The watched keys of one shard."""
+
+    def __init__(self, keyspace: Keyspace, table: CommandTable) -> None:
+        self._keyspace = keyspace
+        self._table = table
+        self.watchers: dict[tuple[int, bytes], dict[Session, Watch]] = {}
+        """(database, key) → its watchers."""
+
+    def follow(self, keyspace: Keyspace) -> None:
+        """The keyspace was read anew: go on with the new object."""
+        self._keyspace = keyspace
+        if self.watchers:
+            keyspace.observe(self)
+
+    def watch(self, session: Session, database: int, key: bytes, now_ms: int, unapplied: Iterable[Batch]) -> None:
+        """Begin to watch a key; `unapplied` are the shard's batches whose effect is still to come."""
+        place = (database, key)
+        if place in session.watched:
+            return
+        db = self._keyspace.maybe_database(database)
+        if db is None:
+            raise CommandError(errors.DB_INDEX_OUT_OF_RANGE)
+        state = Key.DUE if db.peek(key) is not None and not db.exists(key, now_ms) else Key.PLAIN
+        if not self.watchers:
+            self._keyspace.observe(self)
+        session.watched.add(place)
+        self.watchers.setdefault(place, {})[session] = Watch(db.generation, state)
+        for batch in unapplied:
+            # A write that was proposed before and is not applied yet may change the key after the client has read it.
+            if self._may_change(batch, place):
+                session.watch_suspect = batch
+
+    def unwatch(self, session: Session) -> None:
+        """Watch nothing any more, and forget what happened."""
+        for place in session.watched:
+            sessions = self.watchers[place]
+            del sessions[session]
+            if not sessions:
+                del self.watchers[place]
+        if session.watched and not self.watchers:
+            self._keyspace.stop_observing(self)
+        session.watched.clear()
+        session.watches_remotely = False
+        session.watch_dirty = False
+        session.watch_suspect = None
+
+    def on_leadership_lost(self) -> None:
+        """What is written from now on is not seen here: every transaction that relies on it fails."""
+        for sessions in self.watchers.values():
+            for session in sessions:
+                session.watch_dirty = True
+
+    def on_batched(self, command: Command, argv: list[bytes], database: int, batch: Batch) -> None:
+        """A write was put into a batch. Called only while somebody watches."""
+        if command.tried:
+            return  # nobody knows yet at what it aims
+        aims = _aims(command, argv, database)
+        if aims is None:
+            for sessions in self.watchers.values():
+                for session in sessions:
+                    session.watch_suspect = batch
+            return
+        for place in self._reached(aims):
+            for session in self.watchers.get(place, ()):
+                session.watch_suspect = batch
+
+    def on_tried(self, batch: Batch) -> None:
+        """The scripts of a batch were tried: it is known which keys it will change."""
+        assert batch.touched is not None
+        for place, sessions in self.watchers.items():
+            if batch.touched.has_touched(place):
+                for session in sessions:
+                    session.watch_suspect = batch
+
+    def _may_change(self, batch: Batch, place: Place) -> bool:
+        """Whether a batch that is still to be applied may change a key."""
+        if batch.touched is not None and batch.touched.has_touched(place):
+            return True  # the rest is what stands behind the last script, which was not tried
+        for command, argvs, database, _ in batch.items:
+            if isinstance(command, Transaction):
+                steps = [(s.command, s.argv, s.database) for s in command.steps if s.command is not None]
+            elif isinstance(command, Command):
+                steps = [(command, argv, database) for argv in argvs]
+            else:
+                continue
+            for step, words, number in steps:
+                if step.kind is not Kind.DATA_WRITE or step.tried:
+                    continue  # `on_tried` handles scripts
+                aims = _aims(step, words, number)
+                if aims is None or place in self._reached(aims):
+                    return True
+        return False
+
+    def _reached(self, places: list[Place]) -> list[Place]:
+        """These keys, and those that blocked commands may change in turn when these change (a BLMOVE's destination)."""
+        waiters = self._keyspace.waiters
+        if not waiters:
+            return places
+        reached = dict.fromkeys(places)
+        queue = list(reached)
+        while queue:
+            for waiter in waiters.at(queue.pop()):
+                command = self._table.lookup_logged(waiter.argv)
+                for position in command.key_positions(waiter.argv):
+                    place = (waiter.database, waiter.argv[position])
+                    if place not in reached:
+                        reached[place] = None
+                        queue.append(place)
+        return list(reached)
+
+    def spoiled(self, session: Session, now_ms: int) -> bool:
+        """Whether the session's EXEC must be refused."""
+        if session.watch_dirty:
+            return True
+        if session.watch_suspect is not None and not session.watch_suspect.applied:
+            return True
+        for database, key in session.watched:
+            db = self._keyspace.database(database)
+            if db.peek(key) is None:
+                continue
+            watch = self.watchers[database, key][session]
+            if db.exists(key, now_ms):
+                if watch.key is not Key.PLAIN or watch.generation != db.generation:
+                    return True
+            elif watch.key is Key.PLAIN and watch.generation == db.generation:
+                return True  # else SWAPDB has brought a key that was over already
+        return False
+
+    def until_ms(self, session: Session, now_ms: int) -> int:
+        """The earliest deadline of the session's watched keys that exist now; NEVER_MS if none expires."""
+        found = NEVER_MS
+        for database, key in session.watched:
+            db = self._keyspace.database(database)
+            if (deadline_ms := db.deadline(key)) is not None and deadline_ms > now_ms:
+                found = min(found, deadline_ms)
+        return found
+
+    def on_write(self, database: Database, key: bytes, told: bool) -> None:
+        """A key is about to change."""
+        if told:
+            self._spoil(self._keyspace.number_of(database), key)
+
+    def on_replace(self, number: int) -> None:
+        """All keys of a database are about to change."""
+        database = self._keyspace.database(number)
+        for place in self.watchers:
+            if place[0] == number and database.peek(place[1]) is not None:
+                self._spoil(*place)
+
+    def _spoil(self, number: int, key: bytes) -> None:
+        database = self._keyspace.database(number)
+        for session, watch in self.watchers.get((number, key), {}).items():
+            came_with_deadline = watch.generation != database.generation and database.deadline(key) is not None
+            if watch.key is Key.DUE or (watch.key is Key.PLAIN and came_with_deadline):
+                watch.key = Key.GONE
+            else:
+                session.watch_dirty = True
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        for place, sessions in self.watchers.items():
+            assert sessions
+            assert all(place in session.watched for session in sessions)
+        assert (self in self._keyspace.observers) == bool(self.watchers)
+
+
+def _aims(command: Command, argv: list[bytes], database: int) -> list[Place] | None:
+    """The keys that a write may change; None if these are all.
+
+    Internal commands that name no keys change none that somebody watches: REAP removes what is over, and whether a
+    watched key is over, `Watches.spoiled` asks the clock; the others concern waits, scripts, and slots of other shards.
+    There is nearly always a REAP under way where many keys expire.
+    """
+    try:
+        positions = command.key_positions(argv)
+    except CommandError:
+        return []
+    if not positions:
+        return [] if command.internal else None
+    return [(database, argv[position]) for position in positions]

@@ -1,0 +1,381 @@
+"""Pipelines whose keys lie in several shards: each shard executes its share at once, for many clients together.
+
+Theory. A shard executes a run of one command for little more than a single call (`router`, `batch`), and a run goes to
+another node as one request. But a pipeline of sixteen calls with keys in sixteen shards has no runs for any of them.
+So what a tick brings of the same command, for the same database and by the same protocol, is put into one *pool*,
+whoever has sent it, and the pool is divided by shards. Each share is done for a *part*, as in `spread`, so it goes the
+way of any command, to whoever leads its shard; only reads that this node may answer at once need none. A client is
+answered, in its own order, as soon as the shards of its own keys are done: it does not wait for a shard that only
+others have asked for.
+
+For a client nothing differs from shards that look at one command after the other. Its calls for one key stay in their
+order, and what it sends at once has no order between keys.
+
+Example. One client sends `GET a`, `GET b`, another `GET c`, `GET d`; a and d lie in one shard, b and c in another.
+The first shard executes `GET a`, `GET d` as one run, and the second `GET b`, `GET c`.
+
+A client has a pool of its own where its commands differ or may take long, and where what becomes of them depends on who
+has sent them: it may read stale data, there is a limit to what it is owed, or SLOWLOG is to show nearly everything.
+
+What this leaves out: the calls of a client that has gone are still executed if they are in one share with another's.
+
+Invariants (`check`): a session is in one pool at most, and blocked meanwhile; a part is free or has one share.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import defaultdict, deque
+from collections.abc import Sequence
+from itertools import chain, repeat
+from typing import TYPE_CHECKING, NamedTuple, Protocol
+
+from redraft.commands.command import Command, Kind
+from redraft.node.clients.registry import HELD, Desk
+from redraft.node.clients.session import NO_REPLY, Session
+from redraft.node.forwarding.request_handler import TOO_LARGE
+from redraft.node.routing.scatter_gather import is_done, join_replies, new_part
+from redraft.node.stats.slowlog import shortened
+from redraft.resp import budget
+from redraft.resp.elements import so_many, so_many_values
+from redraft.resp.encoder import encode, encode_each
+from redraft.shard.entry import pack_all
+from redraft.shard.executor import RUN_NS, too_large
+
+if TYPE_CHECKING:
+    from redraft.commands.table import CommandTable
+    from redraft.config.settings import Settings
+    from redraft.node.base.slot_map import SlotMap
+    from redraft.node.clients.memory_limits import MemoryLimits
+    from redraft.node.clients.scheduler import Turns
+    from redraft.node.dispatch.dispatcher import Router
+    from redraft.node.replica.leadership import Leadership
+    from redraft.node.stats.recorder import Observer
+    from redraft.shard.shard import Shard
+
+MOST_CALLS = 2000
+"""A pool with so many calls takes no further clients: about a turn's worth (`turns`)."""
+MOST_BYTES = 1 << 20
+"""The writes of several clients are not pooled beyond this size, since a share becomes one request and one entry."""
+MOST_FREE = 2
+"""How many parts are kept for each shard, so that a busy node need not make and end one for every share."""
+APART_MS = 1000
+"""How long reads are not shared after the replies to a share were too large for one answer of another node."""
+_TOO_LARGE = b"-" + TOO_LARGE.encode()
+_OVER_BUDGET = b"-%b\r\n" % budget.TOO_LARGE.encode()
+
+
+class Side(Protocol):
+    """What this module needs from a node's side of a shard."""
+
+    is_visited: bool
+    leadership: Leadership
+    router: Router
+    shard: Shard
+
+    def look_at_clock(self) -> None: ...
+
+
+class Host(Protocol):
+    """What this module needs from the node."""
+
+    desk: Desk
+    limits: MemoryLimits
+    observer: Observer
+    plain: bool
+    settings: Settings
+    slot_map: SlotMap
+    steady_ms: int
+    table: CommandTable
+    turns: Turns
+
+    @property
+    def sides(self) -> Sequence[Side]: ...
+
+
+class _Share(NamedTuple):
+    place: int
+    part: Session
+    positions: list[int]
+    """Where its calls stand in the pool."""
+
+
+class _Pool:
+    """Calls of some clients that are divided together."""
+
+    def __init__(self, command: Command | None, map_version: int, *, is_shared: bool) -> None:
+        self.command = command
+        """What all of its calls name; None where they differ."""
+        self.map_version = map_version
+        """The version of the map of slots that `places` goes by."""
+        self.reads = command is not None and command.kind is Kind.DATA_READ
+        """Whether it is known to hold reads only."""
+        self.is_shared = is_shared
+        self.commands: list[list[bytes]] = []
+        self.size = 0
+        """About how many bytes its writes have, if it is shared."""
+        self.places: list[int] = []
+        """The place of each call's shard."""
+        self.senders: list[Session] = []
+        """Who has sent each call."""
+        self.clients: list[tuple[Session, int, int]] = []
+        """Who is not answered yet, each with the beginning and the end of its calls."""
+        self.shares: list[_Share] = []
+        """The shares that are not done."""
+        self.replies: list[bytes] = []
+        self.reply_bytes = 0
+        """The size of the replies that parts have delivered."""
+        self.may_fail = False
+        """Whether a reply may be an error."""
+
+    def put(self, positions: list[int], replies: list[bytes]) -> None:
+        """Put the replies to some calls in their places."""
+        deque(map(self.replies.__setitem__, positions, replies), maxlen=0)
+
+    def has_room(self, size: int) -> bool:
+        """Whether it takes another client, whose writes have so many bytes."""
+        return len(self.commands) < MOST_CALLS and self.size + size <= MOST_BYTES
+
+
+class Pools:
+    """The pools of one node."""
+
+    def __init__(self, node: Host) -> None:
+        self._node = node
+        self.gathered: list[_Pool] = []
+        """The pools that are not divided yet."""
+        self.has_writes = False
+        """Whether one of those may hold writes."""
+        self.under_way: list[_Pool] = []
+        self._open: dict[tuple[Command, int, int], _Pool] = {}
+        """Those of `gathered` that further clients may join: by command, database and protocol."""
+        self._free: defaultdict[int, list[Session]] = defaultdict(list)
+        self._apart_until_ms = 0
+
+    def may_share(self, session: Session, command: Command | None, argv: list[bytes]) -> bool:
+        """Whether a client's run, which begins with `argv`, may be in one pool with those of others."""
+        node = self._node
+        if command is None or node.observer.slow_ns < RUN_NS or node.settings.output_limit_normal.hard_bytes:
+            return False
+        if command.kind is not Kind.DATA_READ:
+            return command.goes_with_others(argv)
+        is_stale = session.reads_stale or node.settings.read_consistency == "stale"
+        return "fast" in command.flags and not is_stale and node.steady_ms >= self._apart_until_ms
+
+    def take(
+        self, session: Session, command: Command | None, commands: list[list[bytes]], places: list[int], size: int = 0
+    ) -> None:
+        """Have the shards in `places` execute a plain client's calls; it does nothing else until they are answered.
+        `command` is what all of them call, or None where they differ; `size` is their bytes, where that is known."""
+        Desk.hold(session)
+        if command is not None and self.may_share(session, command, commands[0]):
+            kind = (command, session.database, session.protocol)
+            size = 0 if command.kind is Kind.DATA_READ else size or sum(map(len, chain.from_iterable(commands)))
+            pool = self._open.get(kind)
+            if pool is None or not pool.has_room(size) or pool.map_version != self._node.slot_map.version:
+                pool = self._open[kind] = self._new_pool(command, is_shared=True)
+            pool.size += size
+        else:
+            pool = self._new_pool(command, is_shared=False)
+        start = len(pool.commands)
+        pool.commands += commands
+        pool.places += places
+        pool.senders += [session] * len(commands)
+        pool.clients.append((session, start, start + len(commands)))
+        if command is not None:
+            session.last_command = command
+
+    def _new_pool(self, command: Command | None, *, is_shared: bool) -> _Pool:
+        self.gathered.append(pool := _Pool(command, self._node.slot_map.version, is_shared=is_shared))
+        self.has_writes = self.has_writes or not pool.reads
+        return pool
+
+    def begin(self) -> None:
+        """Divide what was gathered, and answer what is done at once."""
+        node = self._node
+        gathered, self.gathered, self.has_writes = self.gathered, [], False
+        self._open.clear()
+        node.desk.is_crowded = False
+        for pool in gathered:
+            if node.plain and pool.map_version == node.slot_map.version:
+                self._divide(pool)
+            else:
+                self._give_back(pool)
+        self.answer_finished()
+
+    def _give_back(self, pool: _Pool) -> None:
+        """Route anew what the clients of a pool wait for; nothing of it has changed anything."""
+        for session, start, end in pool.clients:
+            if not session.closed:
+                session.backlog.extendleft(reversed(pool.commands[start:end]))
+                self._node.desk.unblock(session, NO_REPLY)
+        pool.clients = []
+
+    def _divide(self, pool: _Pool) -> None:
+        node, places = self._node, pool.places
+        order = sorted(range(len(places)), key=places.__getitem__)  # stable, so calls for one key keep their order
+        pool.replies = [b""] * len(order)
+        self.under_way.append(pool)
+        node.turns.begin()
+        arrival, start, most_read = next(node.desk.moments), 0, 0
+        if pool.command is not None and pool.reads and pool.is_shared:
+            most_read = node.turns.next_look(pool.command) * len(pool.clients)
+        while start < len(order):
+            place = places[order[start]]
+            end = bisect_right(order, place, start, key=places.__getitem__)
+            positions, start = order[start:end], end
+            side, commands = node.sides[place], list(map(pool.commands.__getitem__, positions))
+            if not side.is_visited:
+                side.look_at_clock()
+            permission = side.leadership.standing or side.leadership.permission()
+            if permission is None or len(commands) > most_read or not _read(pool, side.shard, commands, positions):
+                part = self._part(pool, place)
+                part.arrival = arrival
+                pool.shares.append(_Share(place, part, positions))
+                side.router.route(part, commands, None if pool.reads else pack_all(commands), permission)
+        if not pool.shares:
+            self.under_way.remove(pool)
+        if most_read:
+            self._answer(pool)
+
+    def _part(self, pool: _Pool, place: int) -> Session:
+        node, first = self._node, pool.clients[0][0]
+        free = self._free[place]
+        part = free.pop() if free else new_part(node.desk, node.steady_ms)
+        part.stand_in_for(first, place, pool.map_version)
+        if pool.is_shared:
+            part.written = {}
+        node.desk.parts[part.id] = part
+        return part
+
+    def answer_finished(self) -> None:
+        """Answer the clients whose shards are all done."""
+        for pool in list(self.under_way):
+            done = [share for share in pool.shares if is_done(share.part) or share.part.killed]
+            if not done:
+                continue
+            pool.shares = [] if len(done) == len(pool.shares) else [each for each in pool.shares if each not in done]
+            for share in done:
+                self._collect(pool, share)
+                self._let_go(share)
+            self._answer(pool)
+            if not pool.shares:
+                self.under_way.remove(pool)
+
+    def _collect(self, pool: _Pool, share: _Share) -> None:
+        """Put the replies to a share in their places."""
+        data = b"".join(share.part.out)
+        share.part.out.clear()
+        if not pool.clients:
+            return
+        pool.reply_bytes += len(data)
+        is_over = self._node.limits.replies.exceeds_limit(pool.reply_bytes)
+        if (
+            pool.is_shared
+            and pool.reads
+            and (share.part.killed or data.startswith(_TOO_LARGE) or is_over or _OVER_BUDGET in data)
+        ):
+            pool.replies = []
+            self._apart_until_ms = self._node.steady_ms + APART_MS
+            self._give_back(pool)
+        elif share.part.killed:  # it was owed too much
+            for session, _, _ in pool.clients:
+                if not session.closed:
+                    self._node.desk.hang_up(session)
+            pool.clients = []
+        else:
+            pool.put(share.positions, (so_many_values if pool.reads else so_many)(data, len(share.positions)))
+            if is_over:
+                self._drop_excess(pool, share)
+            pool.may_fail = pool.may_fail or data.startswith(b"-") or b"\n-" in data
+            if pool.is_shared and not pool.reads:
+                _note_written(pool, share)
+
+    def _drop_excess(self, pool: _Pool, share: _Share) -> None:
+        """Replace the last replies of a share by errors until the pool's fit. Each leader has limited only its own."""
+        node = self._node
+        for position in reversed(share.positions):
+            size = len(pool.replies[position])
+            if size > budget.SMALL_REPLY_BYTES and node.limits.replies.exceeds_limit(pool.reply_bytes):
+                command = node.table.maybe_called(pool.commands[position])
+                if command is not None and not command.keeps_reply:
+                    pool.replies[position] = encode(too_large(command), 2)
+                    pool.reply_bytes -= size
+
+    def _let_go(self, share: _Share) -> None:
+        desk, part, free = self._node.desk, share.part, self._free[share.place]
+        del desk.parts[part.id]
+        if part.killed or len(free) >= MOST_FREE:
+            desk.close(part)
+            return
+        desk.outgoing.pop(part, None)
+        desk.woken.pop(part, None)
+        part.out.clear()
+        part.whole = part  # a free part must not keep its last client in memory
+        free.append(part)
+
+    def _answer(self, pool: _Pool) -> None:
+        desk, waiting = self._node.desk, []
+        undone = {share.place for share in pool.shares}
+        for client in pool.clients:
+            session, start, end = client
+            if session.closed:
+                continue
+            if undone and not undone.isdisjoint(pool.places[start:end]):
+                waiting.append(client)
+            elif pool.may_fail:
+                desk.finish(session, join_replies(desk, session, pool.replies[start:end]))
+            else:
+                desk.answer(session, b"".join(pool.replies[start:end]))
+        pool.clients = waiting
+
+    def forget(self, session: Session) -> None:
+        """A session is gone: drop the shares that nobody waits for any more, as far as they are not begun."""
+        if session.blocked is not HELD or session.is_guest:
+            return
+        desk = self._node.desk
+        for pool in self.under_way:
+            for share in [each for each in pool.shares if all(pool.senders[at].closed for at in each.positions)]:
+                pool.shares.remove(share)
+                desk.close(desk.parts.pop(share.part.id))
+        self.under_way = [pool for pool in self.under_way if pool.shares]
+
+    def client_behind(self, part: Session, words: list[bytes]) -> Session:
+        """The client that has sent a command, given as SLOWLOG shows it, if `part` executes it for a pool; else `part`.
+        O(calls under way)."""
+        for pool in self.under_way:
+            for share in pool.shares:
+                for position in share.positions if pool.is_shared and share.part is part else ():
+                    if shortened(pool.commands[position]) == words:
+                        return pool.senders[position]
+        return part
+
+    def check(self) -> None:
+        """Assert the invariants."""
+        pools = [*self.gathered, *self.under_way]
+        sessions = [session for pool in pools for session, _, _ in pool.clients]
+        assert len(sessions) == len(set(sessions))
+        assert all(session.blocked is HELD or session.closed for session in sessions)
+        busy = [share.part for pool in pools for share in pool.shares]
+        free = [part for parts in self._free.values() for part in parts]
+        assert len({*busy, *free}) == len(busy) + len(free)
+        assert all(part.id in self._node.desk.parts for part in busy)
+        assert not any(part.out or part.is_owed() or part in self._node.desk.outgoing for part in free)
+
+
+def _read(pool: _Pool, shard: Shard, commands: list[list[bytes]], positions: list[int]) -> bool:
+    """Execute a share of reads without a part, as `crowd` does, unless a key is due. Returns whether it did."""
+    command, first = pool.command, pool.clients[0][0]
+    if command is None or shard.present.finds_due(command, commands, first.database):
+        return False
+    takers = list(zip(map(pool.senders.__getitem__, positions), repeat(1)))
+    pool.put(positions, encode_each(shard.read_for(takers, command, commands, first.database), first.protocol))
+    return True
+
+
+def _note_written(pool: _Pool, share: _Share) -> None:
+    """The clients that have calls in a share have written what its part has."""
+    for group, index in share.part.written.items():
+        for session in map(pool.senders.__getitem__, share.positions):
+            if index > session.written.get(group, 0):
+                session.written[group] = index

@@ -1,0 +1,84 @@
+"""SCAN at a node with several shards: it goes from one to the next, as the slots do.
+
+Theory. A cursor is a place among the keys (`keyspace.scan_index`), which begins with a slot. So it tells which shard is
+to be asked next, at whatever node. One call asks one shard, up to the end of its slots in a row.
+
+Where clients ask each leader for its part (`redirect moved`), the cursor begins with a *view*, which stands for the
+slots that the node has answered for. Once the node's slots change, it answers for all slots from there on. So it
+answers for its first slots to the end, even if they have gone to a node whose scan is past them. A scan may tell a key
+twice then, as in Redis, and leaves none out.
+
+Example. Node 1 leads shard 1 and node 2 shard 2. Both are scanned: node 2 to its end, node 1 half-way, when shard 1
+goes to node 2. Node 1 finds another view in its cursor than it has now, and tells the other half of shard 1 all the
+same, and all of shard 2 once more.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set as AbstractSet
+from typing import TYPE_CHECKING
+from zlib import crc32
+
+from redraft.commands import parse
+from redraft.ids import SLOT_COUNT
+from redraft.keyspace.key_cursors import KEY_CURSORS
+from redraft.keyspace.scan_index import CRC_BITS, FIRST_PLACE, PLACES
+from redraft.node.routing.scatter_gather import PutTogether, Share
+from redraft.resp import elements
+from redraft.resp.encoder import encode
+from redraft.slots import key_slot
+
+if TYPE_CHECKING:
+    from redraft.node.base.slot_map import SlotMap
+
+LAST = encode(b"0", 2)
+"""The cursor at the end of a scan."""
+ALL = 1
+"""The view of a node that answers for all slots because its own have changed during the scan. A node that has answered
+for all slots from the beginning has the view 0."""
+VIEWS = 1 << 16
+KEY_ORDER = KEY_CURSORS.start // PLACES
+"""Not a view: it marks the cursors of key-ordered scans, which may date from before the first split."""
+
+
+def scan(slot_map: SlotMap, shards: int, shown: AbstractSet[int], argv: list[bytes]) -> tuple[list[Share], PutTogether]:
+    """What is to be asked for a call of SCAN, and how that makes its answer. `shown` has the places of the shards that
+    the node answers for, out of `shards` in all. Raises CommandError."""
+    view, cursor = divmod(parse.cursor(argv[1]), PLACES)
+    if view >= VIEWS or view == KEY_ORDER:
+        view = cursor = 0  # not a position in slot order: the scan restarts
+    owners = slot_map.owners
+    if len(shown) < shards:
+        now = _view(slot_map, shown)
+        if cursor and view != now:
+            now, shown = ALL, {*owners}
+        view = now
+    slot = cursor >> CRC_BITS
+    begin = next((each for each in range(slot, SLOT_COUNT) if owners[each] in shown), SLOT_COUNT)
+    if begin == SLOT_COUNT:
+        return [Share(0, [argv[0], b"0", *argv[2:]])], lambda _: elements.array([LAST, elements.array([])])
+    place = owners[begin]
+    end = next((each for each in range(begin, SLOT_COUNT) if owners[each] != place), SLOT_COUNT)
+    following = next((each for each in range(end, SLOT_COUNT) if owners[each] in shown), 0) << CRC_BITS
+
+    def go_on(replies: list[bytes]) -> bytes:
+        after, keys = elements.elements(replies[0])
+        number = int(after.split(b"\r\n")[1])
+        if not number or number >= end << CRC_BITS:
+            number = following
+            keys = elements.array([key for key in elements.elements(keys) if key_slot(_bytes_of(key)) < end])
+        return elements.array([encode(b"%d" % (view * PLACES + number), 2) if number else LAST, keys])
+
+    return [Share(place, [argv[0], b"%d" % max(cursor, begin << CRC_BITS, FIRST_PLACE), *argv[2:]])], go_on
+
+
+def _bytes_of(encoded: bytes) -> bytes:
+    """A string as it was before it was encoded."""
+    return encoded[encoded.index(b"\r\n") + 2 : -2]
+
+
+def _view(slot_map: SlotMap, shown: AbstractSet[int]) -> int:
+    """A fingerprint of the slots of some shards."""
+    ranges = slot_map.ranges()
+    view = ALL + 1 + crc32(repr([ranges[place] for place in sorted(shown)]).encode()) % (VIEWS - ALL - 1)
+    return view + 1 if view == KEY_ORDER else view

@@ -1,0 +1,1 @@
+"""Execution of Lua scripts and functions."""

@@ -1,0 +1,84 @@
+"""The libraries of functions that one shard has, as a node has loaded them (Redis: functions.c).
+
+Their sources are replicated (`keyspace.library`). Which functions a source registers is known only when Lua has run it,
+so each node finds that out when it first needs to, and keeps it for as long as the source stays the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from redraft.errors import CommandError
+from redraft.keyspace.library import Library
+from redraft.scripting.library import Function
+from redraft.scripting.library import Library as Functions
+from redraft.shard.speculation import Trial
+
+
+class FunctionLibraries:
+    """Finds functions by name, and checks libraries before they are logged."""
+
+    def __init__(self, run_source: Callable[[bytes], Functions]) -> None:
+        """`run_source` has Lua load the source of a library; it raises CommandError."""
+        self._run_source = run_source
+        self._libraries: dict[str, Functions] = {}
+        """The loaded libraries by name; `_functions_of` has the sources that they were loaded from."""
+        self._functions: dict[str, tuple[Functions, Function]] = {}
+        self._functions_of: dict[str, bytes] | None = None
+
+    def libraries(self, library: Library) -> list[Functions]:
+        """The libraries of functions, in order of their names."""
+        if self._functions_of is not library.functions:
+            known = {each.source: each for each in self._libraries.values()}
+            self._libraries = {
+                name: known.get(code) or self._run_source(code) for name, code in sorted(library.functions.items())
+            }
+            exact = {
+                function.name: (each, function) for each in self._libraries.values() for function in each.functions
+            }
+            # Older versions have loaded functions whose names differ by case alone: each is found as it is written.
+            self._functions = {name.lower(): found for name, found in exact.items()} | exact
+            self._functions_of = library.functions
+        return list(self._libraries.values())
+
+    def find(self, library: Library, name: bytes) -> tuple[Functions, Function]:
+        """A function and its library. Raises CommandError."""
+        self.libraries(library)
+        found = self._functions.get(name.decode("latin-1")) or self._functions.get(name.lower().decode("latin-1"))
+        if found is None:
+            raise CommandError("ERR Function not found")
+        return found
+
+    def load(self, trial: Trial, code: bytes, *, replaces: bool) -> str:
+        """Load a library of functions. Returns its name. Raises CommandError."""
+        loaded = self._run_source(code)
+        others = {each.name: each for each in self.libraries(trial.keyspace.library)}
+        if others.pop(loaded.name, None) is not None and not replaces:
+            raise CommandError(f"ERR Library '{loaded.name}' already exists")
+        _check_names(loaded, others)
+        trial.record([b"REDRAFT", b"FUNCTIONS", loaded.name.encode("latin-1"), code])
+        return loaded.name
+
+    def restore(self, trial: Trial, codes: list[bytes], *, flushes: bool, replaces: bool) -> None:
+        """Load several libraries of functions: all of them, or none. Raises CommandError."""
+        held = {} if flushes else {each.name: each for each in self.libraries(trial.keyspace.library)}
+        loaded = [self._run_source(code) for code in codes]
+        for library in loaded:
+            if library.name in held and not replaces:
+                raise CommandError(f"ERR Library {library.name} already exists")
+            held[library.name] = library
+        for library in loaded:
+            _check_names(library, held)
+        if flushes and trial.keyspace.library.functions:
+            gone = [name.encode("latin-1") for name in trial.keyspace.library.functions]
+            trial.record([b"REDRAFT", b"UNLOAD", *gone])
+        for library in loaded:
+            trial.record([b"REDRAFT", b"FUNCTIONS", library.name.encode("latin-1"), library.source])
+
+
+def _check_names(library: Functions, held: dict[str, Functions]) -> None:
+    """Refuse a library if another has one of its functions' names, in whatever case. Raises CommandError."""
+    taken = {each.name.lower() for name, other in held.items() if name != library.name for each in other.functions}
+    for function in library.functions:
+        if function.name.lower() in taken:
+            raise CommandError(f"ERR Function {function.name} already exists")

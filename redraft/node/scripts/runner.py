@@ -1,0 +1,482 @@
+"""The scripts of one node: who runs them, and what they may call.
+
+Theory. At the leader a script runs on trial (`shard.speculation`); one that only reads runs as any read does, at any node
+that may answer reads. Both see the same rules here, which are Redis's (script.c, scriptCall), and the same Lua. A
+node that finds no leader runs those with the flags `no-writes` and `allow-stale`, and shows them no data.
+
+A script that was run once can be called by its SHA-1 at every node, also after the loss of a leader: its source is put
+into the log with what it does first (`keyspace.library`). What the log of the shard does not know, the node may have
+seen (`seen_scripts`). A shard that has many scripts logs a further one only at its second call, so that generated
+one-off scripts neither fill its memory nor evict the scripts that clients have loaded.
+
+TIME stands still while a script runs, as in Redis, and no two scripts that write see the same microsecond: many scripts
+use it as a unique name.
+
+The file is long because the three ways to run a script share what was compiled, and the rules of what it may call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from itertools import chain, groupby, islice
+from operator import itemgetter
+from typing import TYPE_CHECKING, Any, Protocol
+
+from redraft.commands import errors, parse
+from redraft.commands.command import Command
+from redraft.commands.context import Context
+from redraft.commands.traits import BLOCKS_BY_OPTION, CARRIES_SCRIPT, NAMES_SCRIPT
+from redraft.errors import CommandError
+from redraft.keyspace.library import MAX_SCRIPT_BYTES, Library
+from redraft.node.clients.pubsub import kind_of
+from redraft.node.clients.scheduler import TURN_NS
+from redraft.node.clients.session import Segment, Session
+from redraft.node.forwarding.request_handler import NO_LIMITS
+from redraft.node.scripts.busy_script import Busy
+from redraft.node.scripts.calls import (
+    NOT_ALLOWED,
+    Call,
+    ReadingCall,
+    ShownReadingCall,
+    ShownStaleCall,
+    ShownWritingCall,
+    StaleCall,
+    WritingCall,
+)
+from redraft.node.scripts.functions import FunctionLibraries
+from redraft.node.scripts.slot_check import OneSlotCall
+from redraft.resp.parser import RequestParser
+from redraft.scripting.interpreter import Interpreter
+from redraft.scripting.state import AT_ONCE, Series
+from redraft.shard.executor import RUN_NS
+from redraft.shard.speculation import Trial
+
+if TYPE_CHECKING:
+    from redraft.commands.table import CommandTable
+    from redraft.common.clock import Clock
+    from redraft.config.settings import Settings
+    from redraft.node.admission.redirect import Redirect
+    from redraft.node.clients.pubsub import Channels
+    from redraft.node.clients.scheduler import Turns
+    from redraft.node.dispatch.dispatcher import Context as SessionContext
+    from redraft.node.dispatch.dispatcher import Router
+    from redraft.node.replica.memory_quota import Room
+    from redraft.node.replica.watches import Watches
+    from redraft.node.scripts.script_cache import SeenScripts
+    from redraft.node.stats.recorder import Observer
+    from redraft.scripting.library import Library as Functions
+    from redraft.scripting.script import Script
+    from redraft.shard.batch import Batch
+    from redraft.shard.shard import Shard
+
+SHA_BYTES = 40
+"""The length of a SHA-1 in hex: a word of another length names no script."""
+NO_COUNT = "ERR Bad number of keys provided"
+NO_SCRIPT = "NOSCRIPT No matching script. Please use EVAL."
+ADMIN = frozenset({"admin", "loading"})
+"""What marks commands that are answered at once, and by the node alone."""
+UNKNOWN_COMMAND = "ERR Unknown Redis command called from script"
+WRONG_ARITY = "ERR Wrong number of args calling Redis command from script"
+NO_CLUSTER = "ERR Can not run script on cluster, 'no-cluster' flag is set."
+NO_FLAGS: frozenset[str] = frozenset()
+NEEDS_NO_ROOM = ("no-writes", "allow-oom")
+NEEDS_NO_LEADER = frozenset({"no-writes", "allow-stale"})
+MAY_WRITE = "ERR Can not execute a script with write flag using *_ro command."
+MOST_COMPILED = 1000
+"""The size limit of the caches of compiled scripts and of allowed calls."""
+MANY_SCRIPTS = 5000
+"""A shard with this many scripts no longer logs the source of an EVAL at its first call."""
+
+
+class Host(Protocol):
+    """What this module needs from the node."""
+
+    channels: Channels
+    clock: Clock
+    observer: Observer
+    redirect: Redirect
+    room: Room
+    router: Router
+    seen_scripts: SeenScripts
+    settings: Settings
+    shard: Shard
+    table: CommandTable
+    turns: Turns
+    watches: Watches
+
+    def state_us(self) -> int: ...
+
+
+class Scripts:
+    """Runs the scripts of one node."""
+
+    def __init__(self, node: Host, busy: Busy) -> None:
+        self._node = node
+        self.settings = node.settings
+        self.busy = busy
+        self._interpreter = self._new_interpreter()
+        node.settings.on_change("lua-memory-limit", self._follow_limit)
+        self._compiled: dict[bytes, Script] = {}
+        """Scripts that were compiled, by their sources."""
+        self._compiled_bytes = 0
+        self._known: tuple[dict[bytes, Script], dict[bytes, Script]] = {}, {}
+        """The scripts that the shard has and that were called: by their sources, and by the SHA-1 that was sent."""
+        self._known_in: object = None
+        """The `Library.scripts_version` for which `_known` is valid."""
+        self.functions = FunctionLibraries(self._run_source)
+        self.blind = next((each for each in node.table.by_name.values() if each.blind_argc == 3), None)
+        """The blind write of a key and a value, unless clients call it by another name."""
+        self._last_us = 0
+        self.check_keys: Callable[[Command, list[bytes]], None] | None = None
+        """Refuses keys that are not of this shard, where there are others."""
+        self.calls_admin = False
+        """Whether scripts may call commands for administrators (DEBUG SET-DISABLE-DENY-SCRIPTS)."""
+        self._callable: dict[tuple[bytes, int], Command] = {}
+        """The commands that scripts have called, by the names that they used and the number of words."""
+
+    @property
+    def gives_up(self) -> bool:
+        """Whether the node stops, and waits for no script any more."""
+        return self.busy.gives_up
+
+    def call_admin(self, *, yes: bool) -> None:
+        """Let scripts call commands for administrators, or not."""
+        self.calls_admin = yes
+        self._callable.clear()
+
+    def follow(self, shard: Shard) -> None:
+        """Make this the runner of the shard's scripts."""
+        shard.trial.surroundings = self
+        shard.executor.read_context.scripts = self
+        self.lookups = shard.executor.lookups
+
+    def memory_bytes(self) -> int:
+        """Bytes that Lua holds."""
+        return self._interpreter.memory_bytes()
+
+    def _new_interpreter(self) -> Interpreter:
+        """A new interpreter. All scripts draw from one sequence, which each entry's seed begins anew. Before the
+        first entry a seed of this node's counts, since random numbers are used as names."""
+        node = self._node
+        return Interpreter(
+            memory_limit=node.settings.lua_memory_limit, seed=node.clock.monotonic_ns(), take_seed=self._take_seed
+        )
+
+    def _take_seed(self) -> int | None:
+        return self._node.shard.trial.take_seed()
+
+    def _follow_limit(self) -> None:
+        self._interpreter = self._new_interpreter()
+        self._compiled, self._compiled_bytes = {}, 0
+
+    # Sources.
+
+    def _run_source(self, code: bytes) -> Functions:
+        return self._interpreter.load(code, Call(self))
+
+    def compile(self, source: bytes) -> Script:
+        """Compile a script's source. Raises CommandError."""
+        script = self._compiled.get(source)
+        if script is None:
+            if len(self._compiled) >= MOST_COMPILED or self._compiled_bytes > MAX_SCRIPT_BYTES:
+                self._compiled, self._compiled_bytes = {}, 0
+                self._interpreter.reset()
+            script = self._compiled[source] = self._interpreter.compile(source)
+            self._compiled_bytes += len(source)
+        return script
+
+    def knows(self, sha: bytes) -> bool:
+        """Whether a script can be called by its SHA-1."""
+        return self._maybe_source(self._node.shard.keyspace.library, sha) is not None
+
+    def _maybe_source(self, library: Library, sha: bytes) -> bytes | None:
+        name = sha.lower().decode("latin-1")
+        return library.scripts.get(name) or self._node.seen_scripts.maybe_get(name)
+
+    def _source(self, library: Library, sha: bytes) -> bytes:
+        source = self._maybe_source(library, sha)
+        if source is None:
+            raise CommandError(NO_SCRIPT)
+        return source
+
+    # Runs.
+
+    def write(self, trial: Trial, argv: list[bytes], *, by_sha: bool) -> Any:
+        """EVAL and EVALSHA."""
+        script = self._known[by_sha].get(argv[1]) if trial.keyspace.library.scripts_version is self._known_in else None
+        if by_sha and script is None and len(argv[1]) != SHA_BYTES:
+            raise CommandError(NO_SCRIPT)
+        first = 3 + _FEW.get(argv[2], MANY)
+        if first > len(argv):
+            first = 3 + _count_keys(argv)
+        if script is None:
+            script = self._look_up_script(trial, argv[1], by_sha=by_sha)
+        if script.flags is not None:
+            self._admit(script.flags)
+        call = self._begin_writing(trial, argv, script.flags)
+        try:
+            return self._interpreter.run(script, argv[3:first], argv[first:], call)
+        finally:
+            self.busy.end()
+
+    def _look_up_script(self, trial: Trial, word: bytes, *, by_sha: bool) -> Script:
+        """The script that a call names by its source or its SHA-1; its source is logged if the shard lacks it."""
+        library = trial.keyspace.library
+        source = self._source(library, word) if by_sha else word
+        is_reused = by_sha or source in self._compiled
+        script = self.compile(source)
+        self._node.seen_scripts.put(script.sha, source)
+        if script.sha not in library.scripts:
+            if is_reused or library.script_count() < MANY_SCRIPTS:
+                trial.record([b"REDRAFT", b"SCRIPT", source])
+            return script
+        if library.scripts_version is not self._known_in or len(self._known[by_sha]) >= MOST_COMPILED:
+            self._known, self._known_in = ({}, {}), library.scripts_version
+        self._known[by_sha][word] = script
+        return script
+
+    def call(self, trial: Trial, argv: list[bytes]) -> Any:
+        """Run the function that an FCALL names, on trial."""
+        library, function = self.functions.find(trial.keyspace.library, argv[1])
+        count = _count_keys(argv, NO_COUNT)
+        self._admit(function.flags)
+        call = self._begin_writing(trial, argv, function.flags)
+        try:
+            return self._interpreter.call(library, function.name, argv[3 : 3 + count], argv[3 + count :], call)
+        finally:
+            self.busy.end()
+
+    def _admit(self, flags: frozenset[str]) -> None:
+        """Refuse a script that has flags before it begins, if it is not for a cluster or may write more than there is
+        room for. Raises CommandError."""
+        if "no-cluster" in flags and self._node.redirect.mode == "cluster":
+            raise CommandError(NO_CLUSTER)
+        if flags.isdisjoint(NEEDS_NO_ROOM) and self.is_full():
+            raise CommandError(self.refusal)
+
+    def _begin_writing(self, trial: Trial, argv: list[bytes], flags: frozenset[str] | None) -> Call:
+        kind = ShownWritingCall if self._node.observer.monitors else WritingCall
+        call = kind(self, trial, flags or NO_FLAGS, [argv])
+        return call if self.check_keys is None else self._confined(call, flags, [argv])
+
+    def _confined(self, call: Call, flags: frozenset[str] | None, argvs: list[list[bytes]]) -> Call:
+        """A run, kept to one slot if it must be (`script_slot`)."""
+        if self.check_keys is None or flags is None or "allow-cross-slot-keys" in flags:
+            return call
+        return OneSlotCall(self, call, argvs) if self.settings.redirect == "moved" else call
+
+    def write_series(self, trial: Trial, argvs: list[list[bytes]], *, by_sha: bool) -> list[Any] | None:
+        """Run the leading EVALs or EVALSHAs that call the same, already known script as one series."""
+        is_current = trial.keyspace.library.scripts_version is self._known_in
+        script = self._known[by_sha].get(argvs[0][1]) if is_current else None
+        return None if script is None else self._series(trial, argvs, script.sha, None, script.flags)
+
+    def call_series(self, trial: Trial, argvs: list[list[bytes]]) -> list[Any] | None:
+        """Like `write_series`, for FCALLs."""
+        library, function = self.functions.find(trial.keyspace.library, argvs[0][1])
+        return self._series(trial, argvs, library.sha, function.name, function.flags)
+
+    def _series(
+        self, trial: Trial, argvs: list[list[bytes]], sha: str, function: str | None, flags: frozenset[str] | None
+    ) -> list[Any] | None:
+        if self._node.observer.monitors or not self.surely_has_room() or len(alike := _alike(argvs)) < 2:
+            return None
+        words, blind = list(chain.from_iterable(map(_WORDS, alike))), None
+        if flags:
+            self._admit(flags)
+        elif self.blind is not None and self.check_keys is None and not trial.keyspace.waiters:
+            blind = self.blind.name.encode()  # nothing can refuse it, or come between two
+        key_count, monotonic_ns = _FEW[argvs[0][2]], self._node.clock.monotonic_ns
+        series = Series(len(alike), key_count, words, monotonic_ns, RUN_NS, trial.on_last_call, blind)
+        try:
+            call = self._confined(WritingCall(self, trial, flags or NO_FLAGS, argvs), flags, argvs)
+            return self._interpreter.run_series(sha, function, series, call)
+        finally:
+            self.busy.end()
+
+    def read(self, context: Context, argv: list[bytes], *, by_sha: bool) -> Any:
+        """EVAL_RO and EVALSHA_RO."""
+        if by_sha and len(argv[1]) != SHA_BYTES:
+            raise CommandError(NO_SCRIPT)
+        count = _count_keys(argv)
+        source = self._source(context.keyspace.library, argv[1]) if by_sha else argv[1]
+        script = self.compile(source)
+        if not by_sha:
+            self._node.seen_scripts.put(script.sha, source)
+        if script.flags is not None:
+            self._admit(script.flags)
+            if "no-writes" not in script.flags:
+                raise CommandError(MAY_WRITE)
+        run = partial(self._interpreter.run, script, argv[3 : 3 + count], argv[3 + count :])
+        return self._read_by(context, argv, script.flags, run)
+
+    def call_reading(self, context: Context, argv: list[bytes]) -> Any:
+        """Run the function that an FCALL_RO names."""
+        library, function = self.functions.find(context.keyspace.library, argv[1])
+        count = _count_keys(argv, NO_COUNT)
+        self._admit(function.flags)
+        if "no-writes" not in function.flags:
+            raise CommandError(MAY_WRITE)
+        run = partial(self._interpreter.call, library, function.name, argv[3 : 3 + count], argv[3 + count :])
+        return self._read_by(context, argv, function.flags, run)
+
+    def _read_by(
+        self, context: Context, argv: list[bytes], flags: frozenset[str] | None, run: Callable[[Call], Any]
+    ) -> Any:
+        database = context.database
+        self.busy.begin(argv)
+        try:
+            call = (ShownReadingCall if self._node.observer.monitors else ReadingCall)(self, context)
+            reply = run(self._confined(call, flags, [argv]))
+        finally:
+            self.busy.end()
+            context.select(database)
+        if isinstance(reply, CommandError):
+            raise reply  # so that it counts as an error
+        return reply
+
+    def allows_stale(self, command: Command, argv: list[bytes]) -> bool:
+        """Whether a command calls a script or a function that this node knows, and that may run without a leader."""
+        if "stale" not in command.flags or command.group != "scripting" or not command.has_keys:
+            return False
+        try:
+            return self._look_up_here(command, argv)[0] >= NEEDS_NO_LEADER
+        except CommandError:
+            return False  # only a leader can say that there is no such script
+
+    def run_without_data(self, command: Command, context: SessionContext, argv: list[bytes]) -> Any:
+        """Run a script for which `allows_stale` holds, at a node without a leader. Raises CommandError."""
+        flags, run = self._look_up_here(command, argv)
+        self._admit(flags)
+        self._node.seen_scripts.look_at(command, argv)
+        kind = ShownStaleCall if self._node.observer.monitors else StaleCall
+        self.busy.begin(argv)
+        try:
+            return run(kind(self, context.session.database, self._node.shard.keyspace.limit))
+        finally:
+            self.busy.end()
+
+    def _look_up_here(self, command: Command, argv: list[bytes]) -> tuple[frozenset[str], Callable[[Call], Any]]:
+        """The flags of what a command calls, as this node knows it, and how to run that. Raises CommandError."""
+        library, first = self._node.shard.keyspace.library, 3 + _count_keys(argv)
+        keys, arguments = argv[3:first], argv[first:]
+        if command.traits.isdisjoint((CARRIES_SCRIPT, NAMES_SCRIPT)):
+            functions, function = self.functions.find(library, argv[1])
+            return function.flags, partial(self._interpreter.call, functions, function.name, keys, arguments)
+        script = self.compile(self._source(library, argv[1]) if NAMES_SCRIPT in command.traits else argv[1])
+        return script.flags or NO_FLAGS, partial(self._interpreter.run, script, keys, arguments)
+
+    # What scripts call.
+
+    def find(self, argv: list[bytes]) -> Command:
+        """The command that a script calls. Raises CommandError."""
+        if self.check_keys is not None:
+            self.check_keys(self.look_up(argv), argv)
+        call = argv[0], len(argv)
+        command = self._callable.get(call)
+        if command is not None:
+            return command
+        command = self.look_up(argv)
+        if not command.accepts(len(argv)):
+            raise CommandError(WRONG_ARITY)
+        if "noscript" in command.flags and not (self.calls_admin and command.flags >= ADMIN):
+            raise CommandError(NOT_ALLOWED)
+        if BLOCKS_BY_OPTION in command.traits:
+            if _would_wait(argv):
+                name = argv[0].decode("latin-1")
+                raise CommandError(f"ERR {name} command is not allowed with BLOCK option from scripts")
+        elif "|" not in command.name:
+            if len(self._callable) >= MOST_COMPILED:
+                self._callable.clear()
+            self._callable[call] = command
+        return command
+
+    def look_up(self, argv: list[bytes]) -> Command:
+        """The command that a script names, whether or not it may call it so. Raises CommandError."""
+        command = self._node.table.maybe_get(argv[0])
+        if command is not None and command.subcommands and len(argv) > 1:
+            command = command.subcommands.get(argv[1].lower())
+        if command is None or command.internal:
+            raise CommandError(UNKNOWN_COMMAND)
+        return command
+
+    def next_us(self, state_ms: int) -> int:
+        """The time for a script, not before the state's: no two see the same."""
+        self._last_us = max(self._last_us + 1, self._node.state_us(), state_ms * 1000)
+        return self._last_us
+
+    def show(self, database: int, argv: list[bytes]) -> None:
+        """Show a command that a script has called to those who monitor."""
+        self._node.observer.feed_monitors_of_script(database, argv)
+
+    def surely_has_room(self) -> bool:
+        """Whether nobody need ask `is_full` during this trial."""
+        return not self._node.room.may_be_full()
+
+    def is_full(self) -> bool:
+        """Whether there is no room for more."""
+        return self._node.room.is_full()
+
+    @property
+    def refusal(self) -> str:
+        """The error for a command that needs room when there is none."""
+        return self._node.room.refusal
+
+    def answer(self, command: Command, argv: list[bytes]) -> Any:
+        """Execute a command of the session or the node; it runs for a dummy client, as in Redis."""
+        client = Session(0, "", "", RequestParser(NO_LIMITS), 0)
+        return self._node.router.session_reply(client, command, argv, None, in_transaction=True)
+
+    def on_tried(self, batch: Batch) -> None:
+        """The scripts of a batch were tried: it is known which keys it will change."""
+        self._node.watches.on_tried(batch)
+
+    def end_turn(self, owner: object, spent_ns: int, take_out: Callable[[], list[list[bytes]]]) -> bool:
+        """Whether a client's scripts have had their turn of a trial. Its later calls wait for the next one, unless
+        monitors were shown them already."""
+        if spent_ns < TURN_NS:
+            return False
+        if type(owner) is Segment and not self._node.observer.monitors:
+            self._node.turns.take_back(owner, take_out)
+        return True
+
+    def foretell(self, command: Command, argv: list[bytes]) -> int:
+        """How many clients will hear what a script publishes, which it does when what it wrote can be seen."""
+        return self._node.channels.audience(kind_of(command), argv[1])
+
+
+_FEW = {b"%d" % count: count for count in range(32)}
+MANY = 1 << 62
+_SCRIPT_AND_KEY_COUNT = itemgetter(1, 2)
+_WORDS = itemgetter(slice(3, None))
+
+
+def _alike(argvs: list[list[bytes]]) -> list[list[bytes]]:
+    """The first calls that name the same script with as many keys and arguments, as far as they fit into a series."""
+    size = len(argvs[0])
+    if 3 + _FEW.get(argvs[0][2], MANY) > size or size - 3 > AT_ONCE:
+        return []
+    _, equally_long = next(groupby(islice(argvs, AT_ONCE // max(1, size - 3)), len))
+    return list(next(groupby(equally_long, _SCRIPT_AND_KEY_COUNT))[1])
+
+
+def _would_wait(argv: list[bytes]) -> bool:
+    """Whether an XREAD or an XREADGROUP has the option BLOCK."""
+    at = 1
+    while at < len(argv):
+        word = argv[at].lower()
+        if word in (b"block", b"streams"):
+            return word == b"block"
+        at += 3 if word == b"group" else 1 if word == b"noack" else 2
+    return False
+
+
+def _count_keys(argv: list[bytes], otherwise: str = errors.NOT_AN_INTEGER) -> int:
+    """How many keys a call names; `otherwise` is the error where that is no number."""
+    count = parse.integer(argv[2], otherwise)
+    if count > len(argv) - 3:
+        raise CommandError("ERR Number of keys can't be greater than number of args")
+    if count < 0:
+        raise CommandError("ERR Number of keys can't be negative")
+    return count

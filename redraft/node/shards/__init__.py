@@ -1,0 +1,1 @@
+"""Assembles the components of one shard and drives its Raft group."""

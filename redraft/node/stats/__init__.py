@@ -1,0 +1,1 @@
+"""Command statistics, MONITOR, SLOWLOG, LATENCY and the ACL log."""

@@ -1,0 +1,81 @@
+"""Counts that a node keeps about itself, for INFO and MONITOR."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from redraft.resp.quoting import quoted
+from redraft.resp.reply import Status
+from redraft.shard.error_counts import ErrorCounts
+
+if TYPE_CHECKING:
+    from redraft.node.clients.session import Session
+
+TICK_BUCKETS = 24
+"""Bucket b counts ticks shorter than 2**b microseconds (and not shorter than half of that)."""
+
+
+class Rate:
+    """How fast a count grows."""
+
+    def __init__(self) -> None:
+        self.a_second = 0
+        self._count = self._steady_ms = 0
+
+    def sample(self, steady_ms: int, count: int) -> None:
+        """Sample the count; called once a second."""
+        passed_ms = steady_ms - self._steady_ms
+        if passed_ms > 0:
+            self.a_second = max(0, count - self._count) * 1000 // passed_ms
+        self._count, self._steady_ms = count, steady_ms
+
+
+class NodeStatistics:
+    """Counters since the start or the last CONFIG RESETSTAT."""
+
+    def __init__(self) -> None:
+        self.keys_loaded = 0
+        """Keys that the node had when it had started."""
+        self.reset()
+
+    def reset(self) -> None:
+        """Start counting anew."""
+        self.operations, self.input, self.output = Rate(), Rate(), Rate()
+        """The rates of commands, of bytes read and of bytes written."""
+        self.connections_received = 0
+        self.connections_rejected = 0
+        self.input_bytes = 0
+        self.output_bytes = 0
+        self.ticks = 0
+        self.tick_us = 0
+        """How long all ticks took."""
+        self.tick_max_us = 0
+        self.tick_histogram = [0] * TICK_BUCKETS
+        self.errors = ErrorCounts()
+        """Error replies made on this floor, by their first word."""
+        self.reads = self.writes = 0
+        """Connections that were read from or written to, each tick."""
+
+    def tick_took(self, microseconds: int) -> None:
+        """A tick has ended."""
+        self.ticks += 1
+        self.tick_us += microseconds
+        if microseconds > self.tick_max_us:
+            self.tick_max_us = microseconds
+        self.tick_histogram[min(microseconds.bit_length(), TICK_BUCKETS - 1)] += 1
+
+    def sample(self, steady_ms: int, operations: int) -> None:
+        """Sample the rates, given the number of commands so far; called once a second."""
+        self.operations.sample(steady_ms, operations)
+        self.input.sample(steady_ms, self.input_bytes)
+        self.output.sample(steady_ms, self.output_bytes)
+
+    @staticmethod
+    def monitor_line(now_us: int, database: int, session: Session | None, argv: list[bytes]) -> Status:
+        """A command as MONITOR shows it (replication.c, replicationFeedMonitors); without a session, a script's."""
+        words = " ".join(quoted(arg) for arg in argv)
+        if session is None:
+            where = "lua"
+        else:
+            where = "unix:" + session.address.removesuffix(":0") if session.unix else session.address
+        return Status(f"{now_us // 1_000_000}.{now_us % 1_000_000:06d} [{database} {where}] {words}".encode("latin-1"))

@@ -1,0 +1,193 @@
+"""What people see of a node that works: MONITOR, SLOWLOG, LATENCY, and the counts of commands and errors."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Protocol
+
+from redraft.commands.command import LONGEST_BITS, Command
+from redraft.node.clients.migrate_request import CARRIER_ADDRESS
+from redraft.node.clients.session import Session
+from redraft.node.stats.acl_log import AccessLog
+from redraft.node.stats.command_stats import public
+from redraft.node.stats.latency import LatencyMonitor
+from redraft.node.stats.remote_slowlog import PassesOn, Pooled, SlowElsewhere
+from redraft.node.stats.slowlog import SlowLog, shortened
+from redraft.node.transport.slowlog_messages import NOT_SHOWN
+from redraft.resp.elements import replies
+from redraft.shard.slot_figures import SlotFigures
+
+if TYPE_CHECKING:
+    from redraft.commands.table import CommandTable
+    from redraft.common.clock import Clock
+    from redraft.config.settings import Settings
+    from redraft.node.clients.registry import Desk
+    from redraft.node.replica.eviction import Evictor
+    from redraft.node.stats.counters import NodeStatistics
+    from redraft.node.transport.outbox import Peers
+    from redraft.shard.shard import Shard
+
+NEVER_NS = 1 << 62
+
+
+class Side(PassesOn, Protocol):
+    """A node's side of a shard."""
+
+    evictor: Evictor
+    shard: Shard
+
+
+class Host(Protocol):
+    """What this module needs from the node."""
+
+    clock: Clock
+    desk: Desk
+    now_ms: int
+    peers: Peers
+    settings: Settings
+    statistics: NodeStatistics
+    table: CommandTable
+
+    @property
+    def pools(self) -> Pooled: ...
+
+    @property
+    def sides(self) -> Sequence[Side]: ...
+
+
+class Observer:
+    """The observations of one node."""
+
+    def __init__(self, node: Host, on_monitors_changed: Callable[[], None]) -> None:
+        self._node = node
+        self._on_monitors_changed = on_monitors_changed
+        self.slowlog: SlowLog = SlowLog()
+        self.elsewhere = SlowElsewhere(node, self.slowlog, self.refresh_slow)
+        self.access_log = AccessLog()
+        self.latency = LatencyMonitor()
+        self.monitors: dict[int, Session] = {}
+        """The sessions that called MONITOR, by id."""
+        self.slow_ns = NEVER_NS
+        """Commands that take at least so long are shown to SLOWLOG and LATENCY."""
+
+    def add_monitor(self, session: Session) -> None:
+        """Show every command to a session from now on."""
+        session.set_monitor(True)
+        self.monitors[session.id] = session
+        self._on_monitors_changed()
+
+    def remove_monitor(self, session: Session) -> None:
+        """Stop showing commands to a session, if it is a monitor."""
+        if self.monitors.pop(session.id, None) is not None:
+            session.set_monitor(False)
+            self._on_monitors_changed()
+
+    def feed_monitors(self, session: Session, argv: list[bytes]) -> None:
+        """Show a command to the monitoring sessions."""
+        if session.address != CARRIER_ADDRESS:
+            self._show(session.database, session, argv)
+
+    def feed_monitors_of_script(self, database: int, argv: list[bytes]) -> None:
+        """Show the monitors a command that a script has called."""
+        self._show(database, None, argv)
+
+    def _show(self, database: int, session: Session | None, argv: list[bytes]) -> None:
+        line = self._node.statistics.monitor_line(self._node.clock.now_us(), database, session, argv)
+        for monitor in self.monitors.values():
+            monitor.answer(line)
+            self._node.desk.outgoing[monitor] = None
+
+    def refresh_slow(self) -> None:
+        """Recompute `slow_ns` from the thresholds of SLOWLOG (negative: never), here and at other nodes, and of LATENCY
+        (0: never)."""
+        slowlog_us = self._node.settings.slowlog_log_slower_than
+        latency_ms = self._node.settings.latency_monitor_threshold
+        thresholds = self.elsewhere.thresholds_ns()
+        if slowlog_us >= 0:
+            thresholds.append(slowlog_us * 1000)
+        if latency_ms:
+            thresholds.append(latency_ms * 1_000_000)
+        self.slow_ns = min(thresholds, default=NEVER_NS)
+        for side in self._node.sides:
+            side.shard.executor.slow_ns = self.slow_ns
+
+    def follow_slots(self) -> None:
+        """Count what is asked of each slot from now on, or no more, as the setting says."""
+        for side in self._node.sides:
+            self.adopt(side)
+
+    def adopt(self, side: Side) -> None:
+        """Observe a shard like the others; what was counted of its slots is forgotten."""
+        side.shard.executor.slow_ns = self.slow_ns
+        side.shard.executor.slots = SlotFigures() if self._node.settings.cluster_slot_stats_enabled else None
+
+    def on_slow(self, owner: object, command: Command, argv: list[bytes], took_ns: int) -> None:
+        """A command took at least `slow_ns`."""
+        settings = self._node.settings
+        if settings.latency_monitor_threshold and took_ns >= settings.latency_monitor_threshold * 1_000_000:
+            name = "fast-command" if "fast" in command.flags else "command"
+            self.latency.add(name, self._node.now_ms, took_ns // 1_000_000)
+        session = owner if isinstance(owner, Session) else getattr(owner, "session", None)
+        if session is None or "skip_slowlog" in command.flags or command.internal:
+            return  # a command without a client came from the log
+        if session.address == CARRIER_ADDRESS:
+            return
+        words, took_us, number = shortened(command.shown(argv)), took_ns // 1000, NOT_SHOWN
+        if 0 <= settings.slowlog_log_slower_than <= took_us:
+            client = self._node.pools.client_behind(session, words)
+            number = self.slowlog.add(self._node.now_ms, took_us, words, client, settings.slowlog_max_len)
+        if session.is_guest and session.whole is None:
+            self.elsewhere.on_executed(session, words, took_us, number)
+
+    def took(self, event: str, took_ns: int) -> None:
+        """An event of LATENCY's (`fsync`, `tick`) took so long."""
+        threshold_ms = self._node.settings.latency_monitor_threshold
+        if threshold_ms and took_ns >= threshold_ms * 1_000_000:
+            self.latency.add(event, self._node.now_ms, took_ns // 1_000_000)
+
+    def on_answered_elsewhere(self, commands: Sequence[Command | None], answer: bytes, at: int = 0) -> None:
+        """Another node has executed commands of a client of this one; None stands for a command that was not sent
+        there. Their replies stand in the answer from `at` on. Raises ValueError where these are no replies."""
+        for command in commands:
+            if command is not None:
+                command.passed_calls += 1
+        self._count_errors(commands, answer, at)
+
+    def on_run_answered_elsewhere(self, command: Command, calls: int, answer: bytes) -> None:
+        """Another node has executed so many calls of one command. Raises ValueError for malformed replies."""
+        command.passed_calls += calls
+        self._count_errors([command] * calls, answer, 0)
+
+    def _count_errors(self, commands: Sequence[Command | None], answer: bytes, at: int) -> None:
+        if not answer.startswith(b"-", at) and b"\r\n-" not in answer:
+            return
+        for command, reply in zip(commands, replies(answer, at), strict=False):
+            if command is not None and reply.startswith(b"-"):
+                command.failed_calls += 1
+                self._node.statistics.errors.count(reply[1:-2].decode("latin-1"))
+
+    def commands_processed(self) -> int:
+        """Commands executed since the start or the last CONFIG RESETSTAT."""
+        return sum(each.calls + each.passed_calls for each in public(self._node.table))
+
+    def errors(self) -> dict[str, int]:
+        """Error replies by their first word."""
+        found = dict(self._node.statistics.errors)
+        for side in self._node.sides:
+            for code, count in side.shard.executor.errors.items():
+                found[code] = found.get(code, 0) + count
+        return found
+
+    def reset_statistics(self) -> None:
+        """Reset the statistics, as CONFIG RESETSTAT asks."""
+        self._node.statistics.reset()
+        self.follow_slots()
+        for side in self._node.sides:
+            side.shard.executor.errors.clear()
+            side.shard.executor.lookups.reset()
+            side.shard.keyspace.reset_statistics()
+            side.evictor.reset_statistics()
+        for declared in self._node.table:
+            for each in (declared, *declared.subcommands.values()):
+                each.calls = each.passed_calls = each.nanoseconds = each.rejected_calls = each.failed_calls = 0
+                each.took = [0] * LONGEST_BITS

@@ -1,0 +1,110 @@
+"""SLOWLOG: the commands that took longest, newest first, as Redis keeps them (slowlog.c).
+
+An entry is kept as one string of bytes, not as its arguments. Python gives memory of small objects back a megabyte at a
+time, when nothing is in that any more; an argument that is kept of a large command would hold the megabyte in which all
+the others were, long after the key is gone.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from itertools import islice
+from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
+
+if TYPE_CHECKING:
+    from redraft.node.clients.session import Session
+
+MAX_ARGUMENTS = 32
+MAX_ARGUMENT_BYTES = 128
+LEAST_BYTES = 513
+"""The least size of an entry: Python would allocate shorter ones as small objects."""
+LENGTH_BYTES = 4
+
+
+class SlowEntry(NamedTuple):
+    """One slow command."""
+
+    id: int
+    time_s: int
+    duration_us: int
+    argv: list[bytes]
+    client_address: bytes
+    client_name: bytes
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(SlowEntry).decode
+
+
+class SlowLog:
+    """A bounded log of slow commands."""
+
+    def __init__(self) -> None:
+        self._kept: deque[bytes] = deque()
+        """The length of an entry, the entry, and what fills it up to `LEAST_BYTES`."""
+        self._next_id = 0
+
+    def __len__(self) -> int:
+        return len(self._kept)
+
+    def entries(self, count: int | None = None) -> list[SlowEntry]:
+        """The newest entries, newest first."""
+        return [_unpacked(kept) for kept in islice(self._kept, count)]
+
+    def add(self, now_ms: int, duration_us: int, words: list[bytes], session: Session | None, limit: int) -> int:
+        """Record a command, whose words are `shortened`. Returns the number of its entry."""
+        number = self._next_id
+        self._next_id += 1
+        self._kept.appendleft(_packed(SlowEntry(number, now_ms // 1000, duration_us, words, *client_of(session))))
+        self.trim(limit)
+        return number
+
+    def name(self, number: int, address: bytes, name: bytes) -> None:
+        """Fill in the client of an entry, if the entry is still there."""
+        position = self._next_id - 1 - number
+        if 0 <= position < len(self._kept):
+            entry = _unpacked(self._kept[position])
+            self._kept[position] = _packed(entry._replace(client_address=address, client_name=name))
+
+    def trim(self, limit: int) -> None:
+        """Keep the newest `limit` entries."""
+        while len(self._kept) > limit:
+            self._kept.pop()
+
+    def clear(self) -> None:
+        """Forget the entries; their numbers go on."""
+        self._kept.clear()
+
+
+def client_of(session: Session | None) -> tuple[bytes, bytes]:
+    """The address and the name of the client behind a session."""
+    if session is None:
+        return b"", b""
+    client = session.whole or session
+    return client.address.encode(), client.name
+
+
+def shortened(argv: list[bytes]) -> list[bytes]:
+    """The words of a command, with long ones and long lists of them cut as in Redis."""
+    shown = [_shortened(arg) for arg in argv[:MAX_ARGUMENTS]]
+    if len(argv) > MAX_ARGUMENTS:
+        shown[-1] = b"... (%d more arguments)" % (len(argv) - MAX_ARGUMENTS + 1)
+    return shown
+
+
+def _packed(entry: SlowEntry) -> bytes:
+    encoded = _encode(entry)
+    return (len(encoded).to_bytes(LENGTH_BYTES) + encoded).ljust(LEAST_BYTES)
+
+
+def _unpacked(kept: bytes) -> SlowEntry:
+    length = int.from_bytes(kept[:LENGTH_BYTES])
+    return _decode(kept[LENGTH_BYTES : LENGTH_BYTES + length])
+
+
+def _shortened(argument: bytes) -> bytes:
+    if len(argument) <= MAX_ARGUMENT_BYTES:
+        return bytes(argument)
+    return argument[:MAX_ARGUMENT_BYTES] + b"... (%d more bytes)" % (len(argument) - MAX_ARGUMENT_BYTES)

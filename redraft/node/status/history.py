@@ -1,0 +1,54 @@
+"""The last hour of a node, for the page of its HTTP port: a few figures every ten seconds."""
+
+from __future__ import annotations
+
+from collections import deque
+from operator import sub
+
+from redraft.common.metric import Series
+from redraft.node.stats.command_stats import percentile_ns
+from redraft.node.status.metrics import Host
+
+INTERVAL_SECONDS = 10
+KEPT = 360
+
+
+class History:
+    """Samples of one node's figures."""
+
+    def __init__(self, node: Host) -> None:
+        self._node = node
+        self._commands, self._ticks = self._counts()
+        self._samples = [
+            (title, unit, deque[float](maxlen=KEPT))
+            for title, unit in (
+                ("Commands a second", ""),
+                ("Ticks, 99 of 100 within", "s"),
+                ("Memory of the process", "B"),
+                ("Entries behind", ""),
+                ("Connections", ""),
+            )
+        ]
+
+    def _counts(self) -> tuple[int, list[int]]:
+        return self._node.observer.commands_processed(), list(self._node.statistics.tick_histogram)
+
+    def sample(self) -> None:
+        """Take a sample; called every `INTERVAL_SECONDS`."""
+        node, (commands, ticks) = self._node, self._counts()
+        if sum(ticks) < sum(self._ticks) or commands < self._commands:  # CONFIG RESETSTAT
+            self._commands, self._ticks = 0, [0] * len(ticks)
+        figures = (
+            (commands - self._commands) / INTERVAL_SECONDS,
+            percentile_ns(list(map(sub, ticks, self._ticks)), 99) / 1e6,
+            node.process.rss_bytes(),
+            max(side.reads.lag_entries() for side in node.sides),
+            len(node.desk.clients),
+        )
+        self._commands, self._ticks = commands, ticks
+        for (_, _, values), figure in zip(self._samples, figures, strict=True):
+            values.append(figure)
+
+    def series(self) -> list[Series]:
+        """What there is to plot."""
+        return [Series(title, unit, list(values), INTERVAL_SECONDS) for title, unit, values in self._samples]

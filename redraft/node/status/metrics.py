@@ -1,0 +1,217 @@
+"""What a node tells Prometheus: the figures of INFO, REDRAFT SHARDS and their kin, named by Prometheus's conventions.
+
+A metric is declared once, with how it is read; docs/metrics.md has the same table, and a test compares the two. No
+metric is labelled by key or by client, so that there are never many. Those of shards are read together, shard by shard
+(`shard_metrics`). There may be a thousand shards, so clients have their turn in between: `scrape` yields None there.
+
+Each bucket of a histogram reaches four times as far as the one before it.
+"""
+
+from __future__ import annotations
+
+import platform
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
+from typing import TYPE_CHECKING, Protocol
+
+from redraft import __version__
+from redraft.common.metric import COUNTER, GAUGE, HISTOGRAM, Family, Metric, Samples, histogram
+from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD
+from redraft.node.stats.command_stats import called, public
+from redraft.node.status import readiness, shard_metrics
+from redraft.node.status.readiness import why_not_ready
+from redraft.node.status.shard_metrics import FOLLOWER_LAG, SHARD_METRICS, figures_of, follower_lags
+from redraft.shard.lookups import Lookups
+
+if TYPE_CHECKING:
+    from redraft.cluster.metadata_group import ConfigGroup
+    from redraft.commands.table import CommandTable
+    from redraft.config.settings import Settings
+    from redraft.node.base.integrity import Integrity
+    from redraft.node.base.process_info import ProcessFacts
+    from redraft.node.base.slot_map import SlotMap
+    from redraft.node.clients.pubsub import Channels
+    from redraft.node.clients.registry import Desk
+    from redraft.node.peers.clock_offsets import WallClocks
+    from redraft.node.peers.members import Members
+    from redraft.node.replica.flusher import Flusher
+    from redraft.node.replica.log_retention import LogRetention
+    from redraft.node.replica.shard_clock import Clocks
+    from redraft.node.stats.counters import NodeStatistics
+    from redraft.node.stats.recorder import Observer
+
+SIDES_AT_ONCE = 25
+"""Shards that are read without a pause: some hundred microseconds."""
+COMMAND_BITS = range(10, 36, 2)
+"""Buckets of commands: from a microsecond to 17 seconds, in nanoseconds."""
+TICK_BITS = range(6, 23, 2)
+"""Buckets of ticks and fsyncs: from 64 µs to 4 seconds, in microseconds."""
+
+_ONE = ()
+"""The labels of a metric that has none."""
+
+
+class Side(readiness.Side, shard_metrics.Side, Protocol):
+    """A node's side of a shard."""
+
+    flusher: Flusher
+    place: int
+
+
+class Host(readiness.Host, Protocol):
+    """What this module needs from the node."""
+
+    channels: Channels
+    clocks: Clocks
+    config: ConfigGroup
+    desk: Desk
+    integrity: Integrity
+    log_retention: LogRetention
+    members: Members
+    observer: Observer
+    process: ProcessFacts
+    settings: Settings
+    slot_map: SlotMap
+    started_us: int
+    statistics: NodeStatistics
+    table: CommandTable
+    wall_clocks: WallClocks
+
+    @property
+    def sides(self) -> Sequence[Side]: ...
+
+
+def _of(name: str, kind: str, text: str, read: Callable[[Host], float]) -> tuple[Metric, Callable[[Host], Samples]]:
+    return Metric(name, kind, text), lambda node: [(_ONE, read(node))]
+
+
+def _commands(node: Host) -> Samples:
+    return [((each.name,), calls) for each in public(node.table) if (calls := each.calls + each.passed_calls)]
+
+
+def _command_durations(node: Host) -> Samples:
+    return [
+        ((each.name,), histogram(each.took, COMMAND_BITS, 1e-9, each.nanoseconds / 1e9)) for each in called(node.table)
+    ]
+
+
+def _lookups(node: Host) -> tuple[int, int]:
+    return Lookups.hits_and_misses([side.shard.executor.lookups for side in node.sides])
+
+
+def _fsync_durations(node: Host) -> Samples:
+    fsyncs = node.process.fsyncs
+    return [(_ONE, histogram(fsyncs.by_bits, TICK_BITS, 1e-6, fsyncs.total_ns / 1e9))]
+
+
+def _last_pause_seconds(node: Host) -> float:
+    return node.config.table.last_pause_us() / 1e6
+
+
+NODE_METRICS: tuple[tuple[Metric, Callable[[Host], Samples]], ...] = (
+    (
+        Metric("redraft_build_info", GAUGE, "Always 1; the labels say what runs.", ("version", "python")),
+        lambda node: [((__version__, platform.python_version()), 1)],
+    ),
+    _of("redraft_ready", GAUGE, "Whether clients should come to this node, as /readyz says.",
+        lambda node: not why_not_ready(node)),
+    _of("process_start_time_seconds", GAUGE, "Unix time at which the node was started.",
+        lambda node: node.started_us / 1e6),
+    _of("process_cpu_seconds_total", COUNTER, "CPU time of the process.",
+        lambda node: sum(node.process.cpu_seconds().get(each, 0.0) for each in ("sys", "user"))),
+    _of("process_resident_memory_bytes", GAUGE, "Memory that the process has.", lambda node: node.process.rss_bytes()),
+
+    _of("redraft_clients", GAUGE, "Connections of clients and of other nodes.", lambda node: len(node.desk.clients)),
+    _of("redraft_clients_limit", GAUGE, "The option maxclients.", lambda node: node.settings.maxclients),
+    _of("redraft_clients_blocked", GAUGE, "Clients that wait, as in BLPOP.",
+        lambda node: sum(each.is_waiting() for each in node.desk.clients.values())),
+    _of("redraft_connections_total", COUNTER, "Connections that were accepted.",
+        lambda node: node.statistics.connections_received),
+    _of("redraft_connections_rejected_total", COUNTER, "Connections that were refused, most for maxclients.",
+        lambda node: node.statistics.connections_rejected),
+    _of("redraft_received_bytes_total", COUNTER, "Bytes that clients have sent.",
+        lambda node: node.statistics.input_bytes),
+    _of("redraft_sent_bytes_total", COUNTER, "Bytes that were sent to clients.",
+        lambda node: node.statistics.output_bytes),
+    _of("redraft_channels", GAUGE, "Channels and patterns that somebody listens to here.",
+        lambda node: sum(map(node.channels.count, (NAMED, PATTERN, SHARD)))),
+
+    (Metric("redraft_commands_total", COUNTER, "Calls of each command, also those that were passed on.", ("command",)),
+     _commands),
+    (Metric("redraft_commands_failed_total", COUNTER, "Calls that were answered with an error.", ("command",)),
+     lambda node: [((each.name,), each.failed_calls) for each in public(node.table) if each.failed_calls]),
+    (Metric("redraft_commands_rejected_total", COUNTER, "Calls that were refused before they began.", ("command",)),
+     lambda node: [((each.name,), each.rejected_calls) for each in public(node.table) if each.rejected_calls]),
+    (Metric("redraft_command_duration_seconds", HISTOGRAM, "How long the calls executed here took.", ("command",)),
+     _command_durations),
+    (Metric("redraft_errors_total", COUNTER, "Error replies by their first word.", ("error",)),
+     lambda node: [((code,), count) for code, count in sorted(node.observer.errors().items())]),
+    _of("redraft_hits_total", COUNTER, "Keys that reads have found.", lambda node: _lookups(node)[0]),
+    _of("redraft_misses_total", COUNTER, "Keys that reads have not found.", lambda node: _lookups(node)[1]),
+    _of("redraft_slow_commands", GAUGE, "Entries of the slow log.", lambda node: len(node.observer.slowlog)),
+
+    (Metric("redraft_tick_duration_seconds", HISTOGRAM, "How long ticks took: so long a client may wait for its turn."),
+     lambda node: [(_ONE, histogram(node.statistics.tick_histogram, TICK_BITS, 1e-6, node.statistics.tick_us / 1e6))]),
+    _of("redraft_tick_longest_seconds", GAUGE, "The longest tick since the start.",
+        lambda node: node.statistics.tick_max_us / 1e6),
+    (Metric("redraft_fsync_duration_seconds", HISTOGRAM, "How long the disk took to make the log durable."),
+     _fsync_durations),
+    _of("redraft_flushes_total", COUNTER, "Flushes of shards into their images.",
+        lambda node: sum(side.flusher.flushes for side in node.sides)),
+    _of("redraft_log_retained_bytes", GAUGE, "Size of the flushed log entries that are kept for lagging readers.",
+        lambda node: node.log_retention.retained_bytes()),
+    _of("redraft_scrub_bytes_total", COUNTER, "Bytes read by the scrub.", lambda node: node.integrity.scrub_bytes),
+    _of("redraft_scrub_errors_total", COUNTER, "Scrub checks that could not run.",
+        lambda node: node.integrity.scrub_errors),
+    _of("redraft_scrub_last_pass_timestamp_seconds", GAUGE, "Unix time of the last complete scrub pass, or 0.",
+        lambda node: node.integrity.last_scrub_s),
+    _of("redraft_corruptions_total", COUNTER, "Times that an image or the log was found corrupt.",
+        lambda node: node.integrity.found),
+    _of("redraft_corrupt_stores", GAUGE, "Images and logs that are corrupt and not yet repaired.",
+        lambda node: len(node.integrity.unrepaired)),
+    _of("redraft_disk_free_ratio", GAUGE, "How much of the data's disk is free.",
+        lambda node: node.process.disk_free_percent() / 100),
+    _of("redraft_archive_failing", GAUGE, "Whether this node should archive the log (archive-log), and cannot.",
+        lambda node: bool(node.process.archive_trouble())),
+    _of("redraft_archive_restorable_until_seconds", GAUGE,
+        "Unix time up to which all shards can be restored; 0 if this node is not archiving.",
+        lambda node: node.process.archive_until_ms() / 1000),
+
+    _of("redraft_memory_limit_bytes", GAUGE, "The option maxmemory; 0 is no limit.",
+        lambda node: node.settings.maxmemory),
+    _of("redraft_log_memory_bytes", GAUGE, "Memory that the log takes.", lambda node: node.process.buffer_bytes()),
+
+    (Metric("redraft_node_up", GAUGE, "Whether this node hears each node of its cluster.", ("node",)),
+     lambda node: [((str(each),), node.members.is_heard(each)) for each in sorted({node.id, *node.members.others()})]),
+    _of("redraft_clock_offset_seconds", GAUGE, "How far this node's clock is ahead of what a majority's show.",
+        lambda node: node.wall_clocks.offset_ms / 1000),
+    _of("redraft_feature_level", GAUGE, "The cluster's feature level: it rises when all nodes were upgraded.",
+        lambda node: node.config.table.level),
+    _of("redraft_slot_moves", GAUGE, "Moves of slots that are under way.", lambda node: len(node.config.table.moves)),
+    _of("redraft_slot_move_pause_seconds", GAUGE, "How long clients of the slots waited in the last move.",
+        _last_pause_seconds),
+)  # fmt: skip
+"""The metrics of a node, and how each is read."""
+
+METRICS = (*(metric for metric, _ in NODE_METRICS), FOLLOWER_LAG, *SHARD_METRICS)
+"""All, in the order in which they are told."""
+
+
+def scrape(node: Host) -> Iterator[Family | None]:
+    """All metrics as they are now; None where the node's clients should have their turn."""
+    for metric, read in NODE_METRICS:
+        yield Family(metric, read(node))
+    rows: list[tuple[float, ...]] = []
+    names: list[tuple[str, ...]] = []
+    lags: list[tuple[tuple[str, ...], float]] = []
+    slots, sides = Counter(node.slot_map.owners), iter(list(node.sides))
+    while piece := list(islice(sides, SIDES_AT_ONCE)):
+        for side in piece:
+            names.append((str(side.shard.group),))
+            rows.append(figures_of(side, slots[side.place]))
+            lags += follower_lags(side)
+        yield None
+    yield Family(FOLLOWER_LAG, lags)
+    for metric, column in zip(SHARD_METRICS, zip(*rows, strict=True), strict=True):
+        yield Family(metric, list(zip(names, column, strict=True)))

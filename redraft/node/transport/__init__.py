@@ -1,0 +1,1 @@
+"""Messages between nodes: handshake, framing, outgoing queues and keepalives."""

@@ -1,0 +1,227 @@
+"""The sockets that clients connect to: TCP on each address of `bind`, plain and for TLS, and a Unix socket.
+
+CONFIG SET may change the addresses and ports. What stays is not touched, so that nobody who is about to connect is
+turned away; what is new is bound before what is old is closed, so that a port which is taken changes nothing.
+"""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import shutil
+import socket
+import stat
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from redraft import __version__
+from redraft.common.addresses import is_loopback
+from redraft.config.scalar_types import OptionError
+from redraft.config.settings import Settings
+from redraft.errors import UserError
+from redraft.server.net.connection import Listener
+
+log = logging.getLogger("redraft.server")
+
+EVERY_ADDRESS = {"*": "0.0.0.0", "::*": "::"}
+"""The wildcards of the option `bind`, and the addresses that they stand for."""
+
+
+def bind_listeners(settings: Settings, present: Sequence[Listener] = ()) -> list[Listener]:
+    """All listeners that the settings ask for: those of the present ones that fit, and new ones. An address with a
+    leading `-` may be missing, as in Redis. Raises UserError, and then no new one is left."""
+    listeners: list[Listener] = []
+    try:
+        if settings.port or not settings.tls_port:
+            _bind_addresses(listeners, settings, settings.port, present, tls=False)
+        if settings.tls_port:
+            _bind_addresses(listeners, settings, settings.tls_port, present, tls=True)
+        if settings.shared_port:
+            old = [listener for listener in present if listener.shared]
+            listeners += old or _bind_shared(settings)
+        if settings.unixsocket:
+            old = [listener for listener in present if listener.unix]
+            listeners += old or [Listener(_bind_unix(settings), unix=True)]
+    except UserError:
+        for listener in listeners:
+            if listener not in present:
+                listener.socket.close()
+        raise
+    return listeners
+
+
+def guard_bind(settings: Settings) -> None:
+    """Refuse a CONFIG SET of `bind` that the shared port or the HTTP port would not follow: both are bound once, and
+    must not stay open on an address that the operator has removed."""
+    bound = {host for host, _ in _hosts(settings)}
+
+    def check() -> None:
+        wanted = {host for host, _ in _hosts(settings)}
+        if settings.shared_port and wanted != bound:
+            raise OptionError("with processes, changing bind requires a restart")
+        removed = [host for host in bound - wanted if ("::" if ":" in host else "0.0.0.0") not in wanted]
+        if settings.http_port >= 0 and not all(map(is_loopback, removed)):
+            raise OptionError("with http-port, removing an address from bind requires a restart")
+
+    settings.on_change("bind", check)
+
+
+def bind_http(settings: Settings) -> list[Listener]:
+    """The port for HTTP, on each address. Raises UserError."""
+    listeners: list[Listener] = []
+    try:
+        _bind_addresses(listeners, settings, settings.http_port, (), tls=settings.http_tls)
+    except UserError:
+        for listener in listeners:
+            listener.socket.close()
+        raise
+    return listeners
+
+
+def _port_of(listener: Listener) -> int:
+    return int(listener.socket.getsockname()[1])
+
+
+def _bind_addresses(
+    listeners: list[Listener], settings: Settings, port: int, present: Sequence[Listener], *, tls: bool
+) -> None:
+    """Bind a port on each address. Raises UserError."""
+    of_kind = [listener for listener in present if not (listener.unix or listener.shared) and listener.tls == tls]
+    if not port and of_kind:
+        port = _port_of(of_kind[0])
+    kept = {listener.host: listener for listener in of_kind if _port_of(listener) == port}
+    for host, optional in _hosts(settings):
+        if host in kept:
+            listeners.append(kept[host])
+            continue
+        try:
+            sock = _bind_tcp(host, port, settings.tcp_backlog, list(kept.values()))
+            listeners.append(Listener(sock, unix=False, tls=tls, host=host))
+        except OSError as error:
+            if optional and error.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+                continue
+            raise UserError(f"redraft: cannot listen on {host} port {port}: {error.strerror or error}") from error
+        # With port 0 the first address chooses the port for all.
+        port = port or _port_of(listeners[0])
+
+
+def _hosts(settings: Settings) -> list[tuple[str, bool]]:
+    """The addresses to listen on, and whether each may be missing."""
+    words = [(word.removeprefix("-"), word.startswith("-")) for word in settings.bind or ("127.0.0.1",)]
+    return [(EVERY_ADDRESS.get(host, host), optional) for host, optional in words]
+
+
+def check_ports(settings: Settings, ports: Sequence[int]) -> None:
+    """Raise UserError if one of these ports is taken. (Binding a shared port would not notice others that share it.)"""
+    for port in ports:
+        for listener in _bind_port(settings, port, shared=False):
+            listener.socket.close()
+
+
+@contextmanager
+def borrowed_ports(settings: Settings, ports: Sequence[int]) -> Iterator[list[Listener]]:
+    """Listen for a while on ports that other processes are to have. Raises UserError."""
+    with ExitStack() as stack:
+        listeners = []
+        for port in ports:
+            for listener in _bind_port(settings, port, shared=False):
+                stack.enter_context(listener.socket)
+                listeners.append(listener)
+        yield listeners
+
+
+def _bind_shared(settings: Settings) -> list[Listener]:
+    """The port that several processes have, on each address. Raises UserError."""
+    return _bind_port(settings, settings.shared_port, shared=True)
+
+
+def _bind_port(settings: Settings, port: int, *, shared: bool) -> list[Listener]:
+    listeners: list[Listener] = []
+    for host, optional in _hosts(settings):
+        try:
+            sock = _bind_tcp(host, port, settings.tcp_backlog, (), shared=shared)
+        except OSError as error:
+            if optional and error.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+                continue
+            for listener in listeners:
+                listener.socket.close()
+            text = f"redraft: cannot listen on {host} port {port}: {error.strerror or error}"
+            raise UserError(text) from error
+        listeners.append(Listener(sock, unix=False, tls=not settings.port and bool(settings.tls_port), shared=shared))
+    return listeners
+
+
+def _bind_tcp(host: str, port: int, backlog: int, beside: Sequence[Listener], *, shared: bool = False) -> socket.socket:
+    """Bind a port, which listeners of this process may have on other addresses; or, `shared`, those of others on the
+    same. Raises OSError."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    sock = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if family == socket.AF_INET6:
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        # When `bind` changes between a wildcard and one address, both sockets need SO_REUSEPORT for a moment.
+        agreeing = [sock, *(listener.socket for listener in beside)] if beside or shared else []
+        for each in agreeing:
+            each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        try:
+            sock.bind((host, port))
+            sock.listen(backlog)
+        finally:
+            for each in () if shared else agreeing:
+                each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 0)
+        sock.setblocking(False)
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
+def _bind_unix(settings: Settings) -> socket.socket:
+    path = Path(settings.unixsocket)
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    try:
+        if path.exists() and stat.S_ISSOCK(path.stat().st_mode):
+            path.unlink()
+        sock.bind(str(path))
+        if settings.unixsocketgroup:
+            shutil.chown(path, group=settings.unixsocketgroup)
+        if settings.unixsocketperm:
+            path.chmod(settings.unixsocketperm)
+        sock.listen(settings.tcp_backlog)
+        sock.setblocking(False)
+    except (OSError, ValueError, LookupError) as error:
+        sock.close()
+        raise UserError(f"redraft: cannot listen on the Unix socket {path}: {error}") from error
+    return sock
+
+
+def own_address(listeners: list[Listener], *, tls: bool) -> str:
+    """HOST:PORT of the first TCP listener, of those for TLS where other nodes come to these; empty without one."""
+    for listener in listeners:
+        if not listener.unix and listener.tls == tls:
+            return address_of(listener)
+    return ""
+
+
+def address_of(listener: Listener) -> str:
+    """HOST:PORT, or the path of a Unix socket."""
+    name = listener.socket.getsockname()
+    if listener.unix:
+        return str(name)
+    host, port = name[:2]
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def announce(listeners: list[Listener]) -> None:
+    """Say in the log where clients can connect."""
+    level = max(logging.INFO, log.getEffectiveLevel())  # start scripts wait for this line at every loglevel
+    for tls, kind in ((False, "connections"), (True, "TLS connections")):
+        if where := [address_of(listener) for listener in listeners if listener.tls == tls]:
+            log.log(level, "Ready to accept %s on %s", kind, ", ".join(where))
+    tcp = next((listener for listener in listeners if not listener.unix), None)
+    if tcp is not None:
+        port, option = tcp.socket.getsockname()[1], "--tls " if tcp.tls else ""
+        log.info("redraft %s, pid %d; try: redis-cli %s-p %d", __version__, os.getpid(), option, port)

@@ -1,0 +1,187 @@
+"""The links on which this node speaks to others, as sockets of the reactor's epoll: one frame each a tick.
+
+What they say is read from connections that the other nodes have opened, as clients do.
+
+What this leaves out: dialling (`dialing`), what frames hold (`node.transport.outbox`).
+"""
+
+from __future__ import annotations
+
+import logging
+import select
+import time
+from collections import deque
+from collections.abc import Callable
+
+import trio
+
+from redraft.ids import NodeId
+from redraft.node.node import Node
+from redraft.node.transport.framing import frame_head, framed
+from redraft.server.net.connection import ByteSocket
+
+log = logging.getLogger("redraft.server")
+
+_ENDED = select.EPOLLIN | select.EPOLLHUP | select.EPOLLERR | select.EPOLLRDHUP
+
+MOST_UNSENT_BYTES = 256 << 20
+STUCK_SECONDS = 60.0
+"""A link that holds more than `MOST_UNSENT_BYTES`, of which nothing has left for so long, is cut: its node does not
+read. One value may be more than that, and a node may be held up for a while."""
+COPIED_BYTES = 64 << 10
+"""A frame of no more than this is put behind its length in one piece; a larger one is not copied."""
+
+
+class OutgoingLink:
+    """The socket of a link that this node has dialled."""
+
+    def __init__(self, peer: NodeId, sock: ByteSocket) -> None:
+        self.peer = peer
+        self.socket = sock
+        self.fd = sock.fileno()
+        self.lost = trio.Event()
+        self._unsent: deque[memoryview] = deque()
+        self._unsent_bytes = 0
+        self._moved_at = time.monotonic()
+        """When bytes last left, or nothing was left to send."""
+        self.watched = 0
+        """The epoll events that the reactor waits for at present."""
+
+    @property
+    def events(self) -> int:
+        """What the reactor should wait for."""
+        return select.EPOLLIN | (select.EPOLLOUT if self._unsent else 0)
+
+    def send(self, frame: bytes) -> None:
+        """Send a frame, as far as the socket takes it. Raises OSError."""
+        idle = not self._unsent
+        if idle:
+            self._moved_at = time.monotonic()
+        elif self._unsent_bytes > MOST_UNSENT_BYTES and time.monotonic() - self._moved_at > STUCK_SECONDS:
+            raise OSError("it does not read what is sent")
+        if len(frame) <= COPIED_BYTES:
+            self._unsent.append(memoryview(framed(frame)))
+        else:
+            self._unsent += (memoryview(frame_head(len(frame))), memoryview(frame))
+        self._unsent_bytes += len(frame_head(0)) + len(frame)
+        if idle:
+            self.flush()
+
+    def flush(self) -> None:
+        """Go on sending. Raises OSError."""
+        while self._unsent:
+            first = self._unsent[0]
+            try:
+                sent = self.socket.send(first)
+            except BlockingIOError:
+                return
+            self._unsent_bytes -= sent
+            self._moved_at = time.monotonic()
+            if sent < len(first):
+                self._unsent[0] = first[sent:]
+                return
+            self._unsent.popleft()
+
+    def is_closed(self) -> bool:
+        """Read from the socket: the other end sends nothing, so all that can come is its end."""
+        try:
+            return not self.socket.recv(4096)
+        except BlockingIOError:
+            return False
+        except OSError:
+            return True
+
+
+class LinkSockets:
+    """The links that one node has dialled."""
+
+    def __init__(self, node: Node, epoll: select.epoll, wake: Callable[[], None]) -> None:
+        """`wake` has a tick run soon."""
+        self._node = node
+        self._epoll = epoll
+        self._wake = wake
+        self._links: dict[int, OutgoingLink] = {}
+        self._by_peer: dict[NodeId, OutgoingLink] = {}
+        self._broken: set[OutgoingLink] = set()
+        """Links that failed during a script. The node is told after it."""
+
+    def __contains__(self, fd: int) -> bool:
+        return fd in self._links
+
+    def add(self, link: OutgoingLink) -> None:
+        """A node was dialled and has answered: send it what there is from now on. If this node has just stopped, the
+        link is lost at once."""
+        if self._epoll.closed:
+            link.socket.close()
+            link.lost.set()
+            return
+        self._links[link.fd] = self._by_peer[link.peer] = link
+        link.watched = link.events
+        self._epoll.register(link.fd, link.watched)
+        self._node.on_link_opened(link.peer)
+        self._wake()
+
+    def drop(self, peer: NodeId) -> None:
+        """End the link to a node that is no member any more, or has another address."""
+        link = self._by_peer.get(peer)
+        if link is not None:
+            self._lose(link)
+
+    def look_at(self, fd: int, event: int) -> None:
+        """Something has happened at a link."""
+        link = self._links[fd]
+        try:
+            if event & select.EPOLLOUT:
+                link.flush()
+                self._watch(link)
+            if event & _ENDED and link.is_closed():
+                self._lose(link)
+        except OSError:
+            self._lose(link)
+
+    def _watch(self, link: OutgoingLink) -> None:
+        if link.watched != link.events:
+            link.watched = link.events
+            self._epoll.modify(link.fd, link.watched)
+
+    def _lose(self, link: OutgoingLink) -> None:
+        del self._links[link.fd], self._by_peer[link.peer]
+        self._epoll.unregister(link.fd)
+        link.socket.close()
+        link.lost.set()
+        self._node.on_link_lost(link.peer)
+
+    def send_frames(self) -> None:
+        """Send what the node has to say to others: one frame each."""
+        while self._broken:
+            if not (link := self._broken.pop()).lost.is_set():
+                self._lose(link)
+        for peer, frame in self._node.take_frames():
+            link = self._by_peer[peer]
+            try:
+                link.send(frame)
+                self._watch(link)
+            except OSError as error:
+                log.debug("the link to node %d has broken: %s", peer, error)
+                self._lose(link)
+
+    def send_while_busy(self, frames: list[tuple[NodeId, bytes]]) -> None:
+        """Send frames, and earlier unsent bytes, from within a script. The node is not called."""
+        for link in set(self._links.values()) - self._broken:
+            try:
+                link.flush()
+                for peer, frame in frames:
+                    if peer == link.peer:
+                        link.send(frame)
+                self._watch(link)
+            except OSError as error:
+                log.debug("the link to node %d has broken: %s", link.peer, error)
+                self._broken.add(link)
+
+    def close(self) -> None:
+        """Close all links, and mark them as lost."""
+        for link in self._links.values():
+            link.socket.close()
+            link.lost.set()
+        self._links.clear()
+        self._by_peer.clear()

@@ -1,0 +1,86 @@
+"""Connections of which this process is the client: commands go out, replies come in, in order.
+
+The other end may be this very node (`connect_within`). What is said there goes the road of all clients, so it is
+forwarded, divided among shards, counted and shown like theirs.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Sequence
+from typing import Any
+
+import trio
+
+from redraft.node.clients.migrate_request import READING, WRITING
+from redraft.resp.client import NOTHING, BadReplyError, ReplyReader
+from redraft.server.net.acceptor import Acceptor
+from redraft.server.net.stream import Stream
+from redraft.shard.entry import pack
+
+Words = tuple[bytes, ...]
+
+
+class StepError(Exception):
+    """The target could not be reached, or not in time."""
+
+    def __init__(self, step: str, *, timed_out: bool = False) -> None:
+        super().__init__(step)
+        self.step = step
+        self.timed_out = timed_out
+
+
+class Client:
+    """A connection to a server that answers in order."""
+
+    def __init__(self, stream: Stream, timeout_seconds: float = float("inf")) -> None:
+        self._stream = stream
+        self._reader = ReplyReader()
+        self.timeout_seconds = timeout_seconds
+        self.database = -1
+        """The database that is selected there, if that is known."""
+        self.idle_since = 0.0
+
+    async def ask(self, commands: Sequence[Words]) -> list[Any]:
+        """Send commands and read their replies, errors being `ErrorReply` values. Raises StepError."""
+        try:
+            with trio.fail_after(self.timeout_seconds):
+                await self._stream.send_all(b"".join(map(pack, commands)))
+        except (OSError, trio.TooSlowError) as error:
+            raise StepError(WRITING, timed_out=isinstance(error, trio.TooSlowError)) from error
+        try:
+            return [await self._read() for _ in commands]
+        except (OSError, BadReplyError, trio.TooSlowError) as error:
+            raise StepError(READING, timed_out=isinstance(error, trio.TooSlowError)) from error
+
+    async def _read(self) -> Any:
+        with trio.fail_after(self.timeout_seconds):
+            while (reply := self._reader.next()) is NOTHING:
+                data = await self._stream.receive_some()
+                if not data:
+                    raise ConnectionResetError("it closes the connection")
+                self._reader.feed(data)
+            return reply
+
+    def is_open(self) -> bool:
+        """Whether the other side has not hung up, while nothing is under way."""
+        try:
+            self._stream.socket.recv(1)
+        except BlockingIOError:
+            return True
+        except OSError:
+            return False
+        return False
+
+    def close(self) -> None:
+        """Hang up."""
+        self._stream.socket.close()
+
+
+def connect_within(acceptor: Acceptor, name: str) -> Stream:
+    """A connection to this node, whose client is let in already. `name` is shown as its address. Raises OSError."""
+    here, there = socket.socketpair()
+    for end in (here, there):
+        end.setblocking(False)
+    acceptor.adopt(there, name)
+    return Stream(here)

@@ -1,0 +1,181 @@
+"""Writing to clients: what is ready at the end of a tick, and later what a socket did not take at once.
+
+Invariant: a connection with unsent bytes is registered for EPOLLOUT.
+"""
+
+from __future__ import annotations
+
+import logging
+import select
+import time
+from collections.abc import Callable
+from itertools import islice
+
+from redraft.node.clients.session import Session
+from redraft.node.node import Node
+from redraft.resp.budget import GUARANTEED_BYTES
+from redraft.server.net.backpressure import Backpressure
+from redraft.server.net.connection import AGAIN, Connection
+
+log = logging.getLogger("redraft.server")
+
+SEND_PIECES = 64
+"""Pieces of unsent replies that are handed to the system at once."""
+CHECK_BYTES = 1 << 20
+"""The total of unsent replies is checked each time that this much was added."""
+UNAUTHENTICATED_UNSENT_BYTES = 1024
+"""As Redis's REPLY_BUFFER_SIZE_UNAUTHENTICATED_CLIENT (CVE-2025-21605)."""
+
+
+class Writer:
+    """Writes to the clients of one node. `close` closes a connection and its session."""
+
+    def __init__(
+        self, node: Node, epoll: select.epoll, close: Callable[[Connection], None], wake: Callable[[], None]
+    ) -> None:
+        """`wake` has another tick run soon."""
+        self._node = node
+        self._wake = wake
+        self._epoll = epoll
+        self._close = close
+        self.backpressure = Backpressure(node.turns, node.limits.replies, node.clock, wake)
+        self._backlogged: set[Session] = set()
+        """The clients that may have more than `GUARANTEED_BYTES` unsent."""
+        self._unchecked_bytes = 0
+
+    def send_all(self) -> None:
+        """Send what is ready: one call of the system a connection. Flat, since every reply passes here."""
+        node = self._node
+        while node.desk.outgoing:
+            sessions = node.desk.take_outgoing()
+            sent_bytes = 0
+            for session in sessions:
+                if session.closed:
+                    continue
+                out = session.out
+                connection: Connection = session.transport
+                if out and not connection.unsent:
+                    data = out[0] if len(out) == 1 else b"".join(out)
+                    out.clear()
+                    try:
+                        sent = connection.send(data)
+                    except OSError as error:
+                        if error.errno not in AGAIN:
+                            self._close(connection)
+                            continue
+                        sent = 0
+                    sent_bytes += sent
+                    if sent < len(data):
+                        self._keep(connection, memoryview(data)[sent:])
+                if session.killed or session.close_after_reply or out or connection.ended:
+                    self._finish(connection)
+            node.statistics.output_bytes += sent_bytes
+            node.statistics.writes += len(sessions)
+
+    def _finish(self, connection: Connection) -> None:
+        """Look after a session that has more to say than its socket takes, or that is to be closed."""
+        session = connection.session
+        if session.closed:
+            return
+        if session.out:
+            self._keep(connection, memoryview(b"".join(session.out)))
+            session.out.clear()
+        if connection.ended and self._node.desk.end_wait(session):
+            self._wake()
+        if session.killed or self.is_done(connection):
+            self._close(connection)
+
+    @staticmethod
+    def is_done(connection: Connection) -> bool:
+        """Whether nothing is left to be said to a client that is to be closed."""
+        session = connection.session
+        return (
+            (
+                (connection.ended and not session.is_owed())
+                or (session.close_after_reply and session.blocked is None and not session.segments)
+            )
+            and not session.out
+            and not connection.unsent
+        )
+
+    def _keep(self, connection: Connection, data: memoryview) -> None:
+        """Send bytes as soon as the socket takes more."""
+        connection.unsent.append(data)
+        connection.unsent_bytes += len(data)
+        self.watch(connection, connection.watching | select.EPOLLOUT)
+        self.check_output_limit(connection)
+        if connection.unsent_bytes > GUARANTEED_BYTES:
+            self.backpressure.on_queued(connection.session, connection.unsent_bytes)
+            self._backlogged.add(connection.session)
+            self._unchecked_bytes += len(data)
+            if self._unchecked_bytes >= CHECK_BYTES:
+                self._enforce_total_limit()
+
+    def _enforce_total_limit(self) -> None:
+        """Close the clients with the most unsent replies until the rest take at most twice the reply limit."""
+        self._unchecked_bytes = 0
+        self._backlogged = {each for each in self._backlogged if not each.closed and each.transport.unsent}
+        connections = sorted((each.transport for each in self._backlogged), key=lambda each: each.unsent_bytes)
+        limit = 2 * self._node.limits.replies.limit_bytes()
+        if connections and len(connections[-1].unsent) == 1 and connections[-1].unsent_bytes > limit:
+            connections.pop()  # only a reply that is exempt from the limit is this large, such as that of a pop
+        excess = sum([each.unsent_bytes for each in connections]) - limit
+        while excess > 0:
+            largest = connections.pop()
+            excess -= largest.unsent_bytes
+            text = "client %s is closed: its %d bytes of unread replies do not fit in this node's memory"
+            self._node.often.warning(log, largest.session.host, text, largest.session.address, largest.unsent_bytes)
+            self._close(largest)
+
+    def go_on(self, connection: Connection) -> None:
+        """Go on sending what the socket did not take before."""
+        unsent = connection.unsent
+        try:
+            sent = connection.socket.sendmsg(islice(unsent, SEND_PIECES))
+        except OSError as error:
+            if error.errno not in AGAIN:
+                self._close(connection)
+            return
+        self._node.statistics.output_bytes += sent
+        connection.unsent_bytes -= sent
+        self.backpressure.on_sent(connection.session, connection.unsent_bytes)
+        while sent:
+            size = len(unsent[0])
+            if sent < size:
+                unsent[0] = unsent[0][sent:]
+                break
+            unsent.popleft()
+            sent -= size
+        if connection.soft_limit_since_ns:
+            self.check_output_limit(connection)  # it may be below the limit again
+        if not unsent and not connection.session.closed:
+            self.watch(connection, connection.watching & ~select.EPOLLOUT)
+            if self.is_done(connection):
+                self._close(connection)
+
+    def check_output_limit(self, connection: Connection) -> None:
+        """Close a client that does not read its replies or messages (client-output-buffer-limit); one that has not
+        authenticated, as soon as it is owed more than a few errors."""
+        limits = self._node.settings.client_output_buffer_limit
+        hard, soft, soft_seconds = limits.normal if connection.session.subscriptions is None else limits.pubsub
+        size = connection.unsent_bytes
+        if not connection.session.authenticated:
+            hard = UNAUTHENTICATED_UNSENT_BYTES
+        over = bool(hard and size > hard)
+        if soft and size > soft:
+            now_ns = time.monotonic_ns()
+            connection.soft_limit_since_ns = connection.soft_limit_since_ns or now_ns
+            over = over or now_ns - connection.soft_limit_since_ns > soft_seconds * 1_000_000_000
+        else:
+            connection.soft_limit_since_ns = 0
+        if over:
+            session = connection.session
+            text = "client %s is closed: it left %d bytes of replies unread"
+            self._node.often.warning(log, session.host, text, session.address, size)
+            self._close(connection)
+
+    def watch(self, connection: Connection, events: int) -> None:
+        """Have epoll tell of these events of a connection."""
+        if connection.watching != events and not connection.session.closed:
+            connection.watching = events
+            self._epoll.modify(connection.fd, events)

@@ -1,0 +1,177 @@
+"""The parent's end of the control channels of `--processes`: one configuration for all children.
+
+A client of the shared port cannot choose its process, so the parent owns the configuration and changes it one request
+at a time. When CONFIG SET answers OK, every registered child has applied it, and any other child will before it serves.
+If a child refuses or does not answer, all of them revert.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+
+import trio
+
+from redraft.config.options import Option
+from redraft.config.settings import Settings
+from redraft.errors import CommandError
+from redraft.node.base.shared_config import RewriteConfig, SetConfig
+from redraft.server.processes.control_messages import (
+    Message,
+    MessageReader,
+    Ping,
+    Register,
+    Result,
+    Revert,
+    Sources,
+    encode,
+    failure,
+)
+
+TIMEOUT_SECONDS = 10.0
+"""How long a child may take to apply a change."""
+
+
+class _Call:
+    """A request to a child. It ends without an error if the child exits, since its replacement registers again."""
+
+    def __init__(self) -> None:
+        self.done = trio.Event()
+        self.error = ""
+
+
+class _Channel:
+    """The connection to one child. Sending never blocks, so a timeout cannot cut a message in half."""
+
+    def __init__(self, name: str, stream: trio.abc.Stream) -> None:
+        self.name = name
+        self.is_open = True
+        self._stream = stream
+        self._calls: deque[_Call] = deque()
+        self._outgoing, self._unsent = trio.open_memory_channel[Message](math.inf)
+        self._incoming, self.requests = trio.open_memory_channel[Message](math.inf)
+
+    def send(self, message: Message) -> None:
+        self._outgoing.send_nowait(message)
+
+    def call(self, request: Message) -> _Call:
+        call = _Call()
+        if self.is_open:
+            self._calls.append(call)
+            self.send(request)
+        else:
+            call.done.set()
+        return call
+
+    async def run(self) -> None:
+        """Exchange messages until the child closes its end."""
+        reader = MessageReader()
+        async with self._stream, trio.open_nursery() as nursery:
+            nursery.start_soon(self._write)
+            with suppress(trio.BrokenResourceError):
+                async for data in self._stream:
+                    for message in reader.feed(data):
+                        self._dispatch(message)
+            nursery.cancel_scope.cancel()
+        self.is_open = False
+        self._incoming.close()
+        for call in self._calls:
+            call.done.set()
+
+    def _dispatch(self, message: Message) -> None:
+        if isinstance(message, Result):
+            call = self._calls.popleft()
+            call.error = message.error
+            call.done.set()
+        else:
+            self._incoming.send_nowait(message)
+
+    async def _write(self) -> None:
+        with suppress(trio.BrokenResourceError):
+            async for message in self._unsent:
+                await self._stream.send_all(encode(message))
+
+
+class ControlServer:
+    """Owns the settings that the children share."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings = settings
+        self._changed: dict[Option, None] = {}
+        self._registered: list[_Channel] = []
+        self._lock = trio.Lock()
+
+    def overrides(self) -> str:
+        """The changes since the start, as lines to append to the configuration of a restarted child."""
+        return self.settings.overrides(self._changed)
+
+    async def ping(self) -> None:
+        """Wait until every registered child has answered or exited."""
+        for call in [channel.call(Ping()) for channel in self._registered]:
+            await call.done.wait()
+
+    async def serve(self, name: str, stream: trio.abc.Stream, on_registered: Callable[[], None]) -> None:
+        """Answer one child until it exits. A request that it has sent is completed even then."""
+        channel = _Channel(name, stream)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(channel.run)
+            async for request in channel.requests:
+                async with self._lock:
+                    try:
+                        match request:
+                            case Register():
+                                await self._register(channel)
+                                on_registered()
+                            case SetConfig():
+                                await self._set(channel, request)
+                            case RewriteConfig():
+                                await trio.to_thread.run_sync(self.settings.rewrite)
+                    except CommandError as error:
+                        channel.send(failure(error))
+                    else:
+                        channel.send(Result())
+        if channel in self._registered:
+            self._registered.remove(channel)
+
+    async def _register(self, channel: _Channel) -> None:
+        settings = self.settings
+        await _broadcast([channel], Sources(os.fsencode(settings.config_file), os.fsencode(settings.aclfile)))
+        await _broadcast([channel], SetConfig(settings.pairs(self._changed)))
+        self._registered.append(channel)
+
+    async def _set(self, origin: _Channel, request: SetConfig) -> None:
+        options = self.settings.parse_changes(request.pairs)
+        others = [channel for channel in self._registered if channel is not origin]
+        # A revert cannot undo side effects such as eviction, so find the likely failures first: a stalled child,
+        # and a value that every child would refuse.
+        await _broadcast(others, Ping())
+        affected = [origin]
+        try:
+            await _broadcast(affected, request)
+            affected += others
+            await _broadcast(others, request)
+            self.settings.set_many(request.pairs)
+        except CommandError as error:
+            try:
+                await _broadcast(affected, Revert())
+            except CommandError:
+                raise CommandError(
+                    f"{error}; not every process has confirmed the rollback, repeat the command"
+                ) from None
+            raise
+        self._changed |= dict.fromkeys(options)
+
+
+async def _broadcast(channels: Sequence[_Channel], request: Message) -> None:
+    """Have children execute a request. Raises CommandError."""
+    deadline = trio.current_time() + TIMEOUT_SECONDS
+    for channel, call in [(channel, channel.call(request)) for channel in channels]:
+        with trio.move_on_at(deadline):
+            await call.done.wait()
+        if not call.done.is_set():
+            raise CommandError(f"ERR CONFIG SET failed - process {channel.name} is not responding")
+        if call.error:
+            raise CommandError(call.error)

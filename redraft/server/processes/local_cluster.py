@@ -1,0 +1,307 @@
+"""A whole cluster on one machine, its nodes child processes of this one: for trying things out, for tests, and for all
+cores of a machine (`processes`).
+
+Each line that a node prints is shown behind the node's name. A node that ends by itself is reported. In a cluster for
+trying things out it stays down, so that its loss can be watched; otherwise it is restarted after a growing pause. The
+children have process groups of their own, so that Ctrl-C at a terminal reaches this process only, which stops them one
+after the other. (If this process is killed with SIGKILL, they go on.)
+
+With `processes`, this process alone reports to systemd: ready once every child has loaded its data, alive while every
+child answers.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import ssl
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Sequence
+from contextlib import ExitStack
+from functools import partial
+from typing import NamedTuple
+
+import trio
+
+from redraft.common.addresses import split_address
+from redraft.levels import NEWEST
+from redraft.node.transport.handshake import GreetingError
+from redraft.server.loop.peer_dialer import ask
+from redraft.server.net.stream import connect
+from redraft.server.processes.control_messages import FD_VARIABLE
+from redraft.server.processes.control_server import ControlServer
+from redraft.server.system import capacity, sd_notify
+
+LEADER_SECONDS = 10.0
+"""How long nodes that answer may take to have a leader, until it is said that they have none: they may be too few."""
+LEVEL_SECONDS = 3.0
+"""How long to wait until all nodes accept every command; they never will if one runs an older version."""
+LOOK_SECONDS = 0.1
+"""Between two looks whether all nodes answer."""
+FIRST_PAUSE_SECONDS, LAST_PAUSE_SECONDS = 0.5, 30.0
+"""Before a node is started again."""
+WELL_SECONDS = 60.0
+"""A node that has run for so long is started again after the first pause."""
+WATCHDOG_SECONDS = 0.5
+STOPPING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+
+
+class Child(NamedTuple):
+    """A node to be run."""
+
+    name: str
+    address: str
+    """Where this machine reaches it."""
+    arguments: Sequence[str]
+    """The arguments of `redraft server`."""
+    configuration: str
+    """The configuration, given on standard input: other users of the machine cannot read it there."""
+
+
+class LocalCluster:
+    """Runs nodes until it is told to stop."""
+
+    def __init__(
+        self,
+        children: Sequence[Child],
+        password: bytes,
+        address: str = "",
+        context: ssl.SSLContext | None = None,
+        control: ControlServer | None = None,
+    ) -> None:
+        """`address` is where all nodes accept clients; if it is given, a node that fails is restarted. `context` is for
+        connecting by TLS. With `control`, the nodes share one configuration."""
+        self._children = children
+        self._password = password
+        self._address = address
+        self._context = context
+        self._width = max(len(child.name) for child in children)
+        self._processes: dict[str, trio.Process] = {}
+        self._stopping = trio.Event()
+        self._starting = trio.Lock()
+        """Held while a node is restarted, so that `_stop` does not miss it."""
+        self._ended_well = True
+        self._control = control
+        self._started: set[str] = set()
+        """The children that have registered or exited cleanly at least once."""
+        self._all_started = trio.Event()
+        self._failed: set[str] = set()
+        """The children that have failed and not registered since."""
+
+    def run(self) -> int:
+        """The exit status: 0 when all nodes have run until they were told to stop, and stopped in order."""
+        trio.run(self._run)
+        return 0 if self._ended_well and not self._failed else 1
+
+    async def _run(self) -> None:
+        try:
+            with trio.open_signal_receiver(*STOPPING) as signals:
+                async with trio.open_nursery() as nursery:
+                    for child in self._children:
+                        self._processes[child.name] = await self._start(child, nursery)
+                    if self._control is not None and sd_notify.SOCKET_VARIABLE in os.environ:
+                        nursery.start_soon(self._notify_systemd, self._control)
+                    nursery.start_soon(self._watch_signals, signals, nursery)
+                    nursery.start_soon(self._announce)
+                    async with trio.open_nursery() as running:
+                        for child in self._children:
+                            running.start_soon(self._follow, child, nursery)
+                    nursery.cancel_scope.cancel()
+        finally:
+            with trio.CancelScope(shield=True):
+                for process in self._processes.values():
+                    if process.poll() is None:
+                        process.kill()
+                        await process.wait()
+
+    async def _start(self, child: Child, nursery: trio.Nursery) -> trio.Process:
+        environment, configuration, inherited = dict(os.environ), child.configuration, []
+        environment[capacity.SHARES_VARIABLE] = str(len(self._children))
+        with ExitStack() as stack:
+            if self._control is not None:
+                ours, theirs = socket.socketpair()
+                inherited.append(stack.enter_context(theirs).fileno())
+                environment[FD_VARIABLE] = str(theirs.fileno())
+                environment.pop(sd_notify.SOCKET_VARIABLE, None)
+                configuration += self._control.overrides()
+                stream = trio.SocketStream(trio.socket.from_stdlib_socket(ours))
+                nursery.start_soon(self._control.serve, child.name, stream, partial(self._on_started, child))
+            process: trio.Process = await trio.lowlevel.open_process(
+                # -P: what lies in the current directory is not imported.
+                [sys.executable, "-P", "-m", "redraft", "server", "-", *child.arguments],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                process_group=0,
+                env=environment,
+                pass_fds=inherited,
+            )
+        assert process.stdin is not None
+        try:
+            async with process.stdin:
+                await process.stdin.send_all(configuration.encode())
+        except trio.BrokenResourceError:
+            pass  # It has ended; why, is what it prints.
+        return process
+
+    def _on_started(self, child: Child) -> None:
+        self._failed.discard(child.name)
+        self._started.add(child.name)
+        if len(self._started) == len(self._children):
+            self._all_started.set()
+
+    def _on_failed(self, child: Child, nursery: trio.Nursery) -> None:
+        self._failed.add(child.name)
+        if not self._started and len(self._failed) == len(self._children):
+            self._print("", "no process could start; see the errors above")
+            self._begin_stop(nursery)
+
+    def _begin_stop(self, nursery: trio.Nursery) -> None:
+        self._stopping.set()
+        sd_notify.tell("STOPPING=1")
+        nursery.start_soon(self._stop)
+
+    async def _notify_systemd(self, control: ControlServer) -> None:
+        await self._all_started.wait()
+        state = "READY=1"
+        while not self._stopping.is_set():
+            sd_notify.tell(state)
+            state = "WATCHDOG=1"
+            await trio.sleep(WATCHDOG_SECONDS)
+            await control.ping()
+
+    async def _follow(self, child: Child, nursery: trio.Nursery) -> None:
+        """Show what a node prints, and that it has ended; start it again, if it is to go on. (A node that exits cleanly
+        was shut down by a client, or has left the cluster.)"""
+        pause = FIRST_PAUSE_SECONDS
+        while True:
+            began = trio.current_time()
+            status = await self._follow_process(child)
+            if not self._address or self._stopping.is_set():
+                return
+            if not status:
+                self._on_started(child)  # A node that was removed must not keep the others from being ready.
+                return
+            self._on_failed(child, nursery)
+            pause = FIRST_PAUSE_SECONDS if trio.current_time() - began > WELL_SECONDS else pause
+            with trio.move_on_after(pause):
+                await self._stopping.wait()
+                return
+            pause = min(2 * pause, LAST_PAUSE_SECONDS)
+            async with self._starting:
+                if self._stopping.is_set():
+                    return
+                self._processes[child.name] = await self._start(child, nursery)
+
+    async def _follow_process(self, child: Child) -> int:
+        """The exit status."""
+        process = self._processes[child.name]
+        assert process.stdout is not None
+        rest = b""
+        async for data in process.stdout:
+            *lines, rest = (rest + data).split(b"\n")
+            for line in lines:
+                self._print(child.name, line.decode(errors="replace"))
+        if rest:
+            self._print(child.name, rest.decode(errors="replace"))
+        status = await process.wait()
+        how = f"was killed by {signal.Signals(-status).name}" if status < 0 else f"has ended with status {status}"
+        # A node that SIGTERM kills before it handles signals has changed nothing yet.
+        if self._stopping.is_set() and status in (0, -signal.SIGTERM):
+            self._print(child.name, "is stopped")
+            return status
+        self._ended_well = self._ended_well and bool(self._address) and not self._stopping.is_set()
+        again = "it is started again" if self._address and status else "it is not started again"
+        self._print(child.name, how if self._stopping.is_set() else f"{how}; {again}")
+        return status
+
+    async def _watch_signals(self, signals: AsyncIterator[int], nursery: trio.Nursery) -> None:
+        async for number in signals:
+            if self._stopping.is_set():
+                self._print("", "killing what still runs")
+                for process in self._processes.values():
+                    process.kill()
+                continue
+            self._print("", f"{signal.Signals(number).name} received, stopping all nodes; once more kills them")
+            self._begin_stop(nursery)
+
+    async def _stop(self) -> None:
+        """Stop one node after the other, the last one first."""
+        async with self._starting:
+            pass  # Who is just being started can be stopped from here on.
+        for process in reversed(self._processes.values()):
+            if process.poll() is None:
+                process.terminate()
+                await process.wait()
+
+    async def _announce(self) -> None:
+        """Tell how to reach the nodes, once all that run answer, and one of them leads: before that a new cluster is
+        not founded yet, and cannot do without any of its nodes."""
+        addresses = []
+        for child in self._children:
+            while (runs := self._runs(child)) and not await self._answers(child.address):
+                await trio.sleep(LOOK_SECONDS)
+            if runs:
+                addresses.append(child.address)
+        if not addresses:
+            return
+        with trio.move_on_after(LEADER_SECONDS) as patience:
+            await self._wait_leader(addresses)
+        if patience.cancelled_caught:
+            ended = ", ".join(child.name for child in self._children if not self._runs(child))
+            self._print(
+                "", "no node leads yet, and nothing can be written" + (f"; see why {ended} ended" if ended else "")
+            )
+            self._print("", "Ctrl-C stops all nodes")
+            await self._wait_leader(addresses)
+        with trio.move_on_after(LEVEL_SECONDS):  # in a new cluster some commands are refused until all have met
+            for each in addresses:
+                while not await self._has_newest_level(each):
+                    await trio.sleep(LOOK_SECONDS)
+        address = self._address or addresses[0]
+        host, port = split_address(address)
+        there = f"{'' if host == '127.0.0.1' else f'-h {host} '}{'--tls ' if self._context else ''}-p {port}"
+        self._print("", f"ready; try: redis-cli {there}, redraft members -a {address}")
+        self._print("", "Ctrl-C stops all nodes")
+
+    def _runs(self, child: Child) -> bool:
+        return self._processes[child.name].poll() is None
+
+    def _print(self, name: str, line: str) -> None:
+        print(f"{name or '*':<{self._width}} | {line}", flush=True)
+
+    async def _wait_leader(self, addresses: list[str]) -> None:
+        """Until one of the nodes, of which some may have ended meanwhile, knows who leads."""
+        while True not in [await self._has_leader(each) for each in addresses]:
+            await trio.sleep(LOOK_SECONDS)
+
+    async def _has_leader(self, address: str) -> bool:
+        """Whether a node knows who leads."""
+        return await self._status_of(address, b"leader-id") not in (None, 0)
+
+    async def _has_newest_level(self, address: str) -> bool:
+        """Whether a node takes every command."""
+        return await self._status_of(address, b"feature-level") == NEWEST
+
+    async def _status_of(self, address: str, name: bytes) -> object:
+        """What a node says of itself under a name; None where it says nothing."""
+        status = await self._ask(address, b"REDRAFT", b"STATUS")
+        return dict(zip(status[::2], status[1::2], strict=True)).get(name) if isinstance(status, list) else None
+
+    async def _answers(self, address: str) -> bool:
+        """Whether a node takes commands."""
+        return await self._ask(address, b"PING") is not None
+
+    async def _ask(self, address: str, *words: bytes) -> object:
+        """What a node answers; None where that is an error, or nothing."""
+        password = self._password if self._control is None else self._control.settings.requirepass
+        try:
+            with trio.fail_after(1.0):
+                async with await connect(address, self._context) as stream:
+                    if password:
+                        await ask(stream, b"AUTH", password)
+                    return await ask(stream, *words)
+        except (OSError, GreetingError, trio.TooSlowError):
+            return None

@@ -1,0 +1,1 @@
+"""Offline recovery, repair and restore of a data directory."""

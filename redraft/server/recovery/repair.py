@@ -1,0 +1,393 @@
+"""Making a directory anew from what can be read of a damaged one, of a node that is alone in its cluster.
+
+Theory. The state is the image and then the log's entries behind it. What the image lacks is lost, key by key, and so is
+what an entry did that cannot be read. Its place in the log is kept by an entry that does nothing, so that what stands
+behind it keeps its index; those entries are executed on a state that lacks what is lost (an INCR counts from what is
+left). A node that is its own majority has nobody whom such a log could contradict. A member of a larger cluster has: it
+may have acknowledged what is lost, so it is not repaired but replaced.
+
+A log that has never let go of an entry needs no image. Then a damaged image is left out, and nothing is lost.
+
+Each shard is made anew by itself. Their logs and the config table's may then end at different moments of a move, as a
+survivor's do, so the config group's log gets the entry that a recovery ends with: the node settles who owns which slots
+when it starts (`node.migration.slot_recovery`). `repair_slots` refuses the damage that this rule is not made for. A lost entry of the
+config group costs no key, since the shards' own logs say what they own.
+
+Nothing is written to the old directory; the new one is whole, and on disk, before it takes the other's place.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, closing, suppress
+from itertools import takewhile
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from redraft.cli.commands.log_dump import decoded
+from redraft.cluster.changes import Change, Survive
+from redraft.cluster.changes import Found as Founding
+from redraft.cluster.metadata_group import Proposal, encode_proposal
+from redraft.cluster.records import NodeRecord
+from redraft.cluster.table import Table
+from redraft.errors import DamagedDataError, StorageError
+from redraft.ids import CONFIG_GROUP, NO_NODE, GroupId, Index, NodeId, Term
+from redraft.keyspace.keyspace import Keyspace, KeyspaceMeta
+from redraft.node.peers.amnesia import without_left
+from redraft.raft.errors import RaftError
+from redraft.raft.membership import Configurations, decode_change
+from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, Position, SnapshotMeta
+from redraft.server.recovery.repair_slots import Remains, require_known_owners, told_ownership
+from redraft.server.recovery.restore import table_after
+from redraft.server.store.shard_storage import DiskShardStorage, point_of, shard_groups
+from redraft.shard.shard import AppliedPoint, FlushPoint
+from redraft.storage.directory import DataDirectory, NodeIdentity, read_peers
+from redraft.storage.image import Image
+from redraft.storage.image_reader import ImageReader
+from redraft.storage.image_records import PART_BYTES
+from redraft.storage.log_reader import LAST_NUMBER, GroupState, Hole, LogReader
+from redraft.storage.log_store import GroupUpdate, LogStore
+from redraft.storage.overwritten import find_overwritten
+from redraft.storage.salvage import LostKeys, open_log, readable
+from redraft.storage.stopped import StoppedDirectory
+from redraft.values import codec
+
+BATCH_BYTES = 4 << 20
+Filled = tuple[Entry, Hole | None]
+"""An entry; if it stands for one that cannot be read, with the hole that this is in."""
+
+
+class KeptImage(NamedTuple):
+    """What was kept of a shard's image, and what was not."""
+
+    keys: int
+    applied_index: Index
+    """The entry that the new image is of."""
+    lost_keys: list[LostKeys]
+    keyspace: KeyspaceMeta
+    """What the image has beside its keys."""
+
+
+class Found(NamedTuple):
+    """What was kept of a directory, and what was not."""
+
+    damage: list[str]
+    """What is wrong with the stores as a whole, in sentences."""
+    images: dict[GroupId, KeptImage]
+    entries: dict[GroupId, tuple[int, Index]]
+    """How many entries of the log were kept, by group, and the last one."""
+    lost_entries: list[tuple[GroupId, Hole]]
+    replayed: list[GroupId]
+    """The shards whose damaged image is left out, since the log has all that was in it."""
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether nothing was damaged."""
+        has_lost_keys = any(image.lost_keys for image in self.images.values())
+        return not (self.damage or self.lost_entries or self.replayed or has_lost_keys)
+
+
+def members_of(directory: StoppedDirectory, scratch: Path) -> set[NodeId]:
+    """The node itself, all members in the newest readable configuration of each group, and the peers whose membership
+    may be among the lost entries. Raises StorageError."""
+    members, ever_members = {NodeId(directory.identity.node_id)}, set[NodeId]()
+    with ExitStack() as stack:
+        log, reason = _salvage_log(directory, scratch, stack)
+        for state in log.groups():
+            confs = list(_confs(directory.identity, log, state, _applied(directory, state.group)))
+            members.update(confs[-1].members())
+            ever_members.update(*(conf.members() for conf in confs))
+    if reason or _refusal(directory.path / "log"):
+        with suppress(DamagedDataError):
+            members |= read_peers(directory.path, directory.identity).keys() - ever_members
+    return members
+
+
+def _salvage_log(directory: StoppedDirectory, scratch: Path, stack: ExitStack) -> tuple[LogReader, str]:
+    """Like `open_log`, but overwritten entries read as holes. `stack` closes the reader."""
+    log, reason = open_log(directory.path / "log", scratch)
+    stack.enter_context(log)
+    flushed, replicated = {}, set()
+    for state in log.groups():
+        applied = _applied(directory, state.group)
+        flushed[state.group] = Position(applied.term, applied.index)
+        if any(len(conf.members()) > 1 for conf in _confs(directory.identity, log, state, applied)):
+            replicated.add(state.group)
+    log.overwritten = find_overwritten(directory.path / "log", log, flushed, replicated)
+    return log, reason
+
+
+def _applied(directory: StoppedDirectory, group: GroupId) -> AppliedPoint:
+    point = None if group == CONFIG_GROUP else _point(directory, group, [])
+    return AppliedPoint() if point is None else point.applied
+
+
+def _confs(identity: NodeIdentity, log: LogReader, state: GroupState, applied: AppliedPoint) -> Iterator[ConfState]:
+    """A group's configurations from its image on, oldest first."""
+    index, conf = max((applied.index, applied.conf), (state.start.index, state.start.conf), key=lambda pair: pair[0])
+    if not conf.members():
+        conf = ConfState(voters=tuple(NodeId(number) for number in sorted(identity.first_voters)))
+    confs = Configurations(index, conf)
+    yield conf
+    for entry in log.entries(state, Index(index + 1), Index(LAST_NUMBER)):
+        if isinstance(entry, Entry) and entry.kind is EntryKind.CHANGE:
+            try:
+                confs.append(entry.index, decode_change(entry.data))
+            except RaftError:
+                continue  # damage, told when the entries are read to be kept
+            yield confs.current
+
+
+def _point(directory: StoppedDirectory, group: GroupId, damage: list[str]) -> FlushPoint | None:
+    """The point of the log that the shard's image is of; None if that cannot be read, or nothing was ever flushed."""
+    if directory.was_never_written(group):
+        return None
+    try:
+        with directory.image(group) as image:
+            meta = image.meta()
+            return None if meta is None else point_of(image.path, meta)
+    except StorageError as error:
+        damage.append(f"shard {group}: {error}: nothing of the image is kept")
+        return None
+
+
+def make_anew(old: StoppedDirectory, new: Path, scratch: Path) -> Found:
+    """Make the directory `new` of what can be read of `old`; it is durable, and a node starts from it. Raises
+    StorageError, and UserError where it cannot be told which shard owns which slots."""
+    identity, groups = old.identity, shard_groups(old.identity)
+    found = Found([], {}, {}, [], [])
+    damage = found.damage
+    refusal = _refusal(old.path / "log")
+    with ExitStack() as stack:
+        log, reason = _salvage_log(old, scratch, stack)
+        directory = stack.enter_context(DataDirectory(new, identity))
+        store = stack.enter_context(closing(LogStore.of(directory)))
+        states = {group: GroupState(group, None, SnapshotMeta(), Index(0)) for group in (CONFIG_GROUP, *groups)}
+        states |= {state.group: state for state in log.groups() if state.group in states}
+        damage += [reason] if reason else []
+        damage += log.damage
+        lacks_writes = log.count_missing_writes(log.db.latest_sequence_number()) > 0
+        is_log_whole = not (damage or refusal)
+        config = states[CONFIG_GROUP]
+        changes = list(_with_founding(identity, _filled(log, config, config.start)))
+        found.entries[CONFIG_GROUP] = _copy_log(changes, config, config.start, store, found.lost_entries)
+        table = _table(changes)
+        shards: dict[GroupId, Remains] = {}
+        for group in groups:
+            state, point = states[group], _point(old, group, damage)
+            if point is not None and _has_all(log, state, point) and _has_lost_keys(old, group):
+                found.replayed.append(group)
+                point = None
+            base = state.start
+            if point is not None and point.applied.index < base.index:
+                # The image has lost flushes: keep it, and treat the compacted entries after it as lost.
+                base = SnapshotMeta(point.applied.index, point.applied.term, base.conf)
+                state = state._replace(start=base)
+            if point is not None and point.applied.index > state.last and not refusal:
+                damage.append(
+                    f"shard {group}: the log ends at entry {state.last}, before the image's entry"
+                    f" {point.applied.index}: any entries after the image are lost"
+                )
+            if point is not None and point.applied.index > base.index:
+                base = SnapshotMeta(point.applied.index, point.applied.term, point.applied.conf)
+            found.entries[group] = _copy_log(_filled(log, state, base), state, base, store, found.lost_entries)
+            has_lost_image = point is None and base.index > 0
+            if has_lost_image:
+                damage.append(
+                    f"shard {group}: what the entries up to {base.index} have done is lost: only the image had it"
+                )
+                empty = Keyspace()
+                if len(groups) > 1:
+                    empty.ownership = told_ownership(table, group, is_log_whole=is_log_whole and not found.lost_entries)
+                point = FlushPoint(AppliedPoint(base.index, base.term, 0, base.conf), empty.meta())
+            image = found.images[group] = _keep_image(None if has_lost_image else old, directory, store, group, point)
+            shards[group] = Remains(image.keyspace.ownership, has_lost_image, _filled(log, state, base))
+        if len(groups) > 1:
+            if damage or found.lost_entries:
+                require_known_owners(table, shards)
+            _have_settled(identity, store)
+        store.sync()
+        metadata_damage = _keep_metadata(old, directory)
+    _check(new)
+    is_loss_told = bool(damage) or any(group != CONFIG_GROUP for group, _ in found.lost_entries)
+    if refusal and (len(groups) > 1 or (lacks_writes and not is_loss_told)):
+        damage.append(f"{refusal}: if a group had more entries behind the last one that is kept, they are lost")
+    elif refusal and not (damage or found.lost_entries):
+        damage.append(f"{refusal}: the image has what that did, so nothing of it is lost")
+    damage += metadata_damage
+    return found
+
+
+def _keep_metadata(old: StoppedDirectory, new: DataDirectory) -> list[str]:
+    """Copy the known peers, and report the metadata files that would prevent a start. A lone node needs neither."""
+    damage = []
+    try:
+        for node, incarnation in read_peers(old.path, old.identity).items():
+            new.remember(node, incarnation)
+    except DamagedDataError as error:
+        damage.append(f"{error}: the file is dropped, which loses no keys")
+    lives = old.path / "lives.json"
+    try:
+        if lives.exists():
+            without_left(lives.read_bytes())
+    except DamagedDataError as error:
+        damage.append(f"{lives}: {error}: the file is dropped, which loses no keys")
+    return damage
+
+
+def _has_all(log: LogReader, state: GroupState, point: FlushPoint) -> bool:
+    """Whether a shard's log has each entry from the first up to that of its image."""
+    if state.start.index:
+        return False
+    whole = takewhile(lambda filled: filled[1] is None, _filled(log, state, state.start))
+    return any((entry.index, entry.term) == (point.applied.index, point.applied.term) for entry, _ in whole)
+
+
+def _has_lost_keys(directory: StoppedDirectory, group: GroupId) -> bool:
+    with directory.image(group) as image:
+        return any(isinstance(found, LostKeys) for found in readable(image))
+
+
+def _proposed(identity: NodeIdentity, change: Change) -> bytes:
+    return encode_proposal(Proposal(NodeId(identity.node_id), secrets.randbits(63), change))
+
+
+def _founding(identity: NodeIdentity) -> bytes:
+    """The entry that founds the config table as the directory knows it. It does nothing to a table that is founded."""
+    nodes = {NodeId(identity.node_id): NodeRecord("")}
+    return _proposed(identity, Founding(nodes, identity.first_shards or identity.shards, identity.replicas))
+
+
+def _with_founding(identity: NodeIdentity, entries: Iterable[Filled]) -> Iterator[Filled]:
+    """The config group's entries. Any lost one may have founded the table, which all later changes need."""
+    for entry, hole in entries:
+        yield (entry if hole is None else Entry(entry.index, entry.term, EntryKind.NORMAL, _founding(identity))), hole
+
+
+def _table(changes: Iterable[Filled]) -> Table:
+    """The config table at the end of its log."""
+    table = Table()
+    for entry, _ in changes:
+        if entry.kind is EntryKind.NORMAL:
+            table = table_after(table, entry)
+    return table
+
+
+def _have_settled(identity: NodeIdentity, store: LogStore) -> None:
+    """End the config group's log so that the node settles who owns which slots before it serves any."""
+    log = store.group(CONFIG_GROUP)
+    term, last = Term(log.hard_state.term + 1), log.last_index()
+    data = _founding(identity), _proposed(identity, Survive(NodeId(identity.node_id)))
+    entries = [Entry(Index(last + number), term, EntryKind.NORMAL, each) for number, each in enumerate(data, 1)]
+    store.write([GroupUpdate(CONFIG_GROUP, HardState(term, NO_NODE, entries[-1].index), entries)])
+
+
+def _keep_image(
+    old: StoppedDirectory | None, new: DataDirectory, store: LogStore, group: GroupId, point: FlushPoint | None
+) -> KeptImage:
+    """Make a shard's new image, as of `point`; it is empty without an `old` directory to read it from."""
+    if point is None:
+        return KeptImage(0, Index(0), [], Keyspace().meta())
+    lost: list[LostKeys] = []
+    with ExitStack() as stack:
+        reader = None if old is None else stack.enter_context(old.image(group))
+        image = stack.enter_context(closing(Image(new.image_path(group))))
+        keys = _copy_image(reader, DiskShardStorage(image, store, group), point, lost)
+    return KeptImage(keys, point.applied.index, lost, point.keyspace)
+
+
+def _refusal(log: Path) -> str:
+    """Why a node would refuse to start with this log; empty if it would start."""
+    try:
+        LogStore(log).close()
+    except StorageError as error:
+        return str(error)
+    return ""
+
+
+def _copy_image(reader: ImageReader | None, storage: DiskShardStorage, point: FlushPoint, lost: list[LostKeys]) -> int:
+    """Make the new image of the old one's records, or an empty one; how many there are."""
+    writer = storage.writer()
+    named = point.keyspace.prefixes()
+    keys = 0
+    for found in () if reader is None else readable(reader):
+        if isinstance(found, LostKeys):
+            lost.append(found)
+            continue
+        key, record = found
+        if key[:4] not in named:
+            continue
+        try:
+            codec.decode(record)
+        except DamagedDataError as error:
+            lost.append(LostKeys(b"", b"", str(error), key))
+            continue
+        keys += 1
+        if len(record) > PART_BYTES:
+            for _ in writer.put_pieces(key, (record,)):
+                pass
+        else:
+            writer.put(key, record)
+    writer.finish(point)
+    return keys
+
+
+def _copy_log(
+    entries: Iterable[Filled], state: GroupState, base: SnapshotMeta, store: LogStore, lost: list[tuple[GroupId, Hole]]
+) -> tuple[int, Index]:
+    """Begin a group's log behind `base` with what can be read of the old one; how many entries there are, and the last
+    one."""
+    group, term = state.group, base.term
+    store.restore(group, base)
+    kept = size = 0
+    batch: list[Entry] = []
+    last = base.index
+    for entry, hole in entries:
+        if hole is not None:
+            _add_hole(lost, group, hole)
+        kept += hole is None
+        term, last = max(term, entry.term), entry.index
+        batch.append(msgspec.structs.replace(entry, term=term))
+        size += len(entry.data)
+        if size > BATCH_BYTES:
+            store.write([GroupUpdate(group, None, batch)])
+            batch, size = [], 0
+    hard = state.hard_state or HardState()
+    if state.hard_state is not None or last:
+        hard = HardState(max(hard.term, term), NO_NODE if term > hard.term else hard.vote, last)
+    store.write([GroupUpdate(group, hard, batch)])
+    return kept, last
+
+
+def _add_hole(lost: list[tuple[GroupId, Hole]], group: GroupId, hole: Hole) -> None:
+    """Record a hole, merged with the previous one if they touch and have the same cause."""
+    if lost and lost[-1][0] == group and lost[-1][1].reason == hole.reason and hole.first <= lost[-1][1].last + 1:
+        hole = lost.pop()[1]._replace(last=hole.last)
+    lost.append((group, hole))
+
+
+def _filled(log: LogReader, state: GroupState, base: SnapshotMeta) -> Iterator[Filled]:
+    """The entries behind `base`; for each that cannot be read, one that does nothing, and the hole that it is in."""
+    for found in log.entries(state, Index(base.index + 1), Index(LAST_NUMBER)):
+        if isinstance(found, Entry):
+            damage = decoded(state.group, found).damage
+            if not damage:
+                yield found, None
+                continue
+            found = Hole(found.index, found.index, damage)
+        for index in range(found.first, found.last + 1):
+            yield Entry(Index(index), Term(0), EntryKind.NOOP), found
+
+
+def _check(path: Path) -> None:
+    """See that a node finds the log and the images whole and in step. Raises StorageError."""
+    with ExitStack() as stack:
+        directory = stack.enter_context(DataDirectory(path))
+        store = LogStore.of(directory)
+        stack.callback(store.close)
+        for group in shard_groups(directory.identity):
+            with closing(Image(directory.image_path(group))) as image:
+                DiskShardStorage(image, store, group).load()

@@ -1,0 +1,1 @@
+"""Helper processes for keepalives and archiving."""

@@ -1,0 +1,1 @@
+"""The first start of a node: bootstrap or join."""

@@ -1,0 +1,135 @@
+"""A new node asks a cluster to take it in, before its directory says who it is."""
+
+from __future__ import annotations
+
+import logging
+import socket
+import ssl
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from redraft.common.addresses import is_anywhere, is_loopback, split_address
+from redraft.common.log_throttle import Often
+from redraft.config.settings import Settings
+from redraft.errors import UserError, reason_of
+from redraft.levels import NEWEST
+from redraft.node.transport.handshake import GreetingError, join_proof
+from redraft.server.loop.peer_dialer import ask
+from redraft.server.net.connection import Listener
+from redraft.server.net.stream import Stream, connect
+from redraft.storage.directory import FORMAT, JOINING_FILE, NodeIdentity, joining_incarnation
+
+log = logging.getLogger("redraft.cluster")
+
+PATIENCE_SECONDS = 60.0
+PAUSE_SECONDS = 0.5
+ANSWER_SECONDS = 15.0
+"""A node that has not answered for this long is asked again. This is longer than a node takes to report a timeout."""
+PASSING = ("CLUSTERDOWN", "founded", "UNKNOWN", "LOADING", "closes")
+"""Words in refusals after which it is worth asking again."""
+
+
+def check_reachable(address: str) -> None:
+    """Raise UserError where no other node could reach this one."""
+    if not address or is_anywhere(address):
+        raise UserError("redraft: other nodes need an address to reach this one at: say it with --announce-address")
+
+
+async def _is_here(address: str, listeners: Sequence[Listener]) -> bool:
+    """Whether an address leads to these sockets, and nowhere else."""
+    try:
+        found = await trio.socket.getaddrinfo(*split_address(address), type=socket.SOCK_STREAM)
+    except OSError:
+        return False
+    own = {each.socket.getsockname()[:2] for each in listeners if not (each.unix or each.shared)}
+    return {place[:2] for *_, place in found} <= own
+
+
+async def ask_to_join(
+    settings: Settings, address: str, context: ssl.SSLContext | None, listeners: Sequence[Listener] = ()
+) -> NodeIdentity:
+    """Have the cluster admit a node at `address`, which has these listeners; who it is. Raises UserError when it is
+    refused or nobody answers."""
+    check_reachable(address)
+    if settings.join == address or await _is_here(settings.join, listeners):
+        raise UserError(
+            f"redraft: {settings.join} is this node itself: join names one that is of the cluster",
+            exit_code=2,
+        )
+    directory = Path(settings.dir)
+    is_new = not directory.exists()
+    often = Often(time.monotonic_ns)
+    what, why = f"{settings.join} does not answer", "it is silent"
+    with trio.move_on_after(PATIENCE_SECONDS):
+        while True:
+            try:
+                with trio.fail_after(ANSWER_SECONDS):
+                    return await _ask_once(settings, address, context)
+            except GreetingError as error:
+                text = str(error)
+                if not any(word in text for word in PASSING):
+                    (directory / JOINING_FILE).unlink(missing_ok=True)
+                    if is_new:
+                        with suppress(OSError):
+                            directory.rmdir()
+                    raise UserError(
+                        f"redraft: the cluster at {settings.join} does not take this node: {text}"
+                    ) from error
+                if context is None and "closes" in text:
+                    text += "; if that is a tls-port, this node needs tls-cluster, too"
+                what, why = f"the cluster at {settings.join} does not take this node", text
+            except OSError as error:
+                what, why = f"{settings.join} does not answer", reason_of(error)
+            except trio.TooSlowError:
+                what, why = f"{settings.join} does not answer", "it is silent"
+            often.warning(log, "", "%s yet: %s", what, why)
+            await trio.sleep(PAUSE_SECONDS)
+    raise UserError(f"redraft: {what}: {why}")
+
+
+async def _check_addresses(stream: Stream, address: str) -> None:
+    """Raise UserError where this node, or the one on another machine that is asked, would be looked for on the wrong
+    machine. Raises OSError, GreetingError."""
+    status = await ask(stream, b"REDRAFT", b"STATUS")
+    there = dict(zip(status[::2], status[1::2], strict=False)).get(b"address", b"") if isinstance(status, list) else b""
+    for who, each in (("this node", address), ("the node that was asked", there.decode("latin-1"))):
+        if is_loopback(each.rpartition(":")[0].strip("[]")):
+            raise UserError(
+                f"redraft: other machines do not reach {who} at {each}: start it with another first address of bind, or"
+                " with --announce-address HOST:PORT"
+            )
+
+
+async def _ask_once(settings: Settings, address: str, context: ssl.SSLContext | None) -> NodeIdentity:
+    async with await connect(settings.join, context) as stream:
+        if settings.requirepass:
+            await ask(stream, b"AUTH", settings.requirepass)
+        if not stream.is_near:
+            await _check_addresses(stream, address)
+        incarnation = joining_incarnation(Path(settings.dir))
+        proof = join_proof(settings.cluster_secret, address, incarnation)
+        reply = await ask(stream, b"REDRAFT", b"JOIN", address.encode(), incarnation.encode(), proof, b"%d" % NEWEST)
+    if not isinstance(reply, list) or len(reply) < 4:
+        raise GreetingError("it answers something else than a node does")
+    number, cluster_id, first_voters, addresses, *rest = reply
+    log.info("the cluster has taken this node in as node %d", number)
+    return NodeIdentity(
+        FORMAT,
+        number,
+        cluster_id.decode(),
+        first_voters,
+        _by_node(addresses),
+        incarnation,
+        shards=rest[0] if rest else 1,
+        replicas=rest[1] if len(rest) > 1 else 0,
+        incarnations=_by_node(rest[2]) if len(rest) > 2 else {},
+    )
+
+
+def _by_node(words: list[Any]) -> dict[int, str]:
+    return {node: text.decode() for node, text in zip(words[::2], words[1::2], strict=True)}

@@ -1,0 +1,143 @@
+"""Probe for existing members before bootstrapping a cluster.
+
+A node with an empty directory has nobody to ask. But if it was a member, its peers keep dialing its address
+(`dialing`), so one of them connects within the longest retry interval, and the node refuses to start.
+
+Clients and initial members that connect meanwhile get no reply. Their connections go to the node with the listener,
+input unconsumed; on a TLS port the probe performs the handshake in order to see that input. Connections beyond
+`maxclients` are closed: keeping them would exhaust descriptors, and leaving them queued would hide a member.
+
+The probe misses members that are down or partitioned. A caller has not proved that it knows the cluster secret, so
+anyone who can connect can prevent a first start, but no later one.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import selectors
+import socket
+import time
+from collections.abc import Collection, Sequence
+from contextlib import closing
+from typing import Any, NamedTuple
+
+from redraft.errors import UserError
+from redraft.server.loop.peer_dialer import LAST_PAUSE_SECONDS
+from redraft.server.net.certificates import Certificates
+from redraft.server.net.connection import AGAIN, Listener
+from redraft.server.net.tls import PeekableTlsSocket
+
+log = logging.getLogger("redraft.cluster")
+
+LISTEN_SECONDS = LAST_PAUSE_SECONDS + 0.2
+OVERTIME_SECONDS = 2.0
+"""What is ready when the time is over is still looked at, but callers that keep coming hold the start up no longer."""
+SURPLUS_CALLERS = 8
+"""So many beyond `maxclients` are kept, the newest ones: a member's greeting comes a moment behind its connection."""
+GREETING = re.compile(rb"\*\d\r\n\$7\r\nREDRAFT\r\n\$4\r\nPEER\r\n(?:\$\d+\r\n.*\r\n){2}\$\d+\r\n(\d+)\r\n")
+"""The first command of a link, up to the id of the node that dials (`node.transport.handshake`)."""
+GREETING_BYTES = 256
+
+
+class _Caller(NamedTuple):
+    socket: socket.socket | PeekableTlsSocket
+    peer: Any
+    listener: Listener
+
+
+def listen_for_members(
+    listeners: Sequence[Listener],
+    maxclients: int,
+    founders: Collection[int] = (),
+    certificates: Certificates | None = None,
+) -> list[Listener]:
+    """Accept for `LISTEN_SECONDS`, and return the listeners with the clients that have come. Raises UserError as soon
+    as a node dials that is none of the `founders`. TLS listeners need `certificates`."""
+    callers: list[_Caller] = []
+    deadline = time.monotonic() + LISTEN_SECONDS
+    try:
+        with selectors.DefaultSelector() as selector:
+            for listener in listeners:
+                if not listener.unix:
+                    selector.register(listener.socket, selectors.EVENT_READ, listener)
+            while selector.get_map() and (left_seconds := deadline - time.monotonic()) > -OVERTIME_SECONDS:
+                ready = selector.select(max(0.0, left_seconds))
+                if not ready:
+                    break
+                for key, _ in ready:
+                    if isinstance(key.data, Listener):
+                        _accept(selector, key.data, callers, certificates)
+                    else:
+                        _on_ready(selector, key.data, callers, founders)
+                while len(callers) > maxclients + SURPLUS_CALLERS:
+                    _send_away(selector, callers.pop(maxclients), founders)
+    except BaseException:
+        for caller in callers:
+            caller.socket.close()
+        raise
+    return [
+        listener._replace(early=tuple((each.socket, each.peer) for each in callers if each.listener is listener))
+        for listener in listeners
+    ]
+
+
+def _accept(
+    selector: selectors.BaseSelector, listener: Listener, callers: list[_Caller], certificates: Certificates | None
+) -> None:
+    try:
+        sock, peer = listener.socket.accept()
+    except OSError as error:
+        if error.errno not in AGAIN:
+            log.warning("connections wait, since none can be accepted now: %s", error.strerror)
+            selector.unregister(listener.socket)
+        return
+    sock.setblocking(False)
+    caller = _Caller(sock, peer, listener)
+    if listener.tls:
+        assert certificates is not None
+        caller = caller._replace(socket=PeekableTlsSocket(sock, certificates.server, server_side=True))
+    callers.append(caller)
+    selector.register(caller.socket, selectors.EVENT_READ, caller)
+
+
+def _on_ready(
+    selector: selectors.BaseSelector, caller: _Caller, callers: list[_Caller], founders: Collection[int]
+) -> None:
+    """Inspect a caller, and keep polling it until its first bytes have arrived. Raises UserError."""
+    sock, first = caller.socket, _look_at(caller, founders)
+    if first is None:
+        must_write = isinstance(sock, PeekableTlsSocket) and sock.wants_to_write()
+        selector.modify(sock, selectors.EVENT_WRITE if must_write else selectors.EVENT_READ, caller)
+        return
+    selector.unregister(sock)
+    if not first:
+        callers.remove(caller)
+        sock.close()
+
+
+def _send_away(selector: selectors.BaseSelector, caller: _Caller, founders: Collection[int]) -> None:
+    """Close the connection of a caller for whom there is no room, after a last look at it. Raises UserError."""
+    with closing(caller.socket):
+        if caller.socket in selector.get_map():
+            selector.unregister(caller.socket)
+            _look_at(caller, founders)
+
+
+def _look_at(caller: _Caller, founders: Collection[int]) -> bytes | None:
+    """Peek at a caller's first bytes: None if there are none yet, empty if it has disconnected. Raises UserError if
+    the caller is a node other than the `founders`."""
+    sock = caller.socket
+    try:
+        first = sock.peek() if isinstance(sock, PeekableTlsSocket) else sock.recv(GREETING_BYTES, socket.MSG_PEEK)
+    except BlockingIOError:
+        return None
+    except OSError:
+        return b""
+    if (greeting := GREETING.match(first)) and int(greeting[1]) not in founders:
+        raise UserError(
+            f"redraft: the directory has no data, and a node at {caller.peer[0]} takes this address for a member of"
+            " its cluster, so no second cluster is founded here. Take the old member out with redraft remove, and have"
+            " this node join with --join HOST:PORT. If you do want a new cluster, stop the nodes of the old one first"
+        )
+    return first

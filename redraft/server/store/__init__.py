@@ -1,0 +1,1 @@
+"""Connects a node to its data directory."""

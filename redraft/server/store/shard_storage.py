@@ -1,0 +1,462 @@
+"""A shard's storage as the node's flusher sees it, over the image and the log store.
+
+The file is long because a flush, a snapshot and an image that is made anew all replace what the same directory holds,
+and a start must finish whichever of them a power cut has broken off.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import shutil
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+from msgspec import structs
+
+from redraft.errors import DamagedDataError, StorageError
+from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
+from redraft.keyspace.keyspace import Keyspace
+from redraft.node.replica.flusher import ImageDigest, ImageWriter, ShardStorage
+from redraft.raft.messages import OUTSIDE, ConfState, SnapshotMeta
+from redraft.server.system.gc_control import none_collected
+from redraft.shard.shard import AppliedPoint, FlushPoint
+from redraft.storage import image as images
+from redraft.storage.checkpoint_writer import CheckpointWriter
+from redraft.storage.directory import DataDirectory, NodeIdentity, make_directory, sync_directory, write_file
+from redraft.storage.image import Image
+from redraft.storage.image_records import FORMAT, FORMAT_WITHOUT_SLOTS, ImageMeta
+from redraft.storage.log_store import LogStore
+from redraft.storage.markers import CLEAR_MARKER, NEW_IMAGE, NEW_IMAGE_MARKER, RESTORE_MARKER, SNAPSHOT_MARKER
+from redraft.storage.open_images import OpenImages
+from redraft.storage.rocks import translated
+
+REST_EVERY = 500
+REST_SECONDS = 0.001
+"""After `REST_EVERY` records a thread sleeps so long, or the node's own thread would wait 5 ms for the interpreter."""
+
+UNFINISHED_CHECKPOINT = f"{NEW_IMAGE}.tmp"
+"""Where RocksDB puts a checkpoint together before it is the new image."""
+
+_decode_point = msgspec.msgpack.Decoder(FlushPoint).decode
+
+
+class DiskShardStorage:
+    """One shard's image and its place in the log store; implements `node.replica.flusher.ShardStorage`."""
+
+    def __init__(self, image: Image, store: LogStore, group: GroupId) -> None:
+        self.image = image
+        self._store = store
+        self._group = group
+        self._prepared: _Prepared | None = None
+        self._replacing = threading.Lock()
+        """Held while the image is copied for another node, and while a new one takes its place."""
+        self._generations: set[int] = set()
+        """The generations of which the image may have records. A flush drops those that it does not name."""
+
+    def writer(self) -> ImageWriter:
+        """Begin to write a flush."""
+        return _PointWriter(self, self.image.writer())
+
+    def new_image(self, source: ShardStorage | None = None) -> ImageWriter:
+        """Begin to write an image that takes the place of this one when it is finished. It begins empty, or as a
+        checkpoint of the image of `source`. Raises StorageError, and DamagedDataError if that is damaged."""
+        directory = self._remove_new_image()
+        if not isinstance(source, DiskShardStorage) or not self._may_link(source):
+            image = Image(directory)
+            return _NewImageWriter(self, image, image.writer())
+        source.copy_to(directory)
+        image = Image(directory)
+        return _NewImageWriter(self, image, CheckpointWriter(image))
+
+    def _may_link(self, other: DiskShardStorage) -> bool:
+        """Whether another image is on the same file system. Else a checkpoint would copy all of it, in one call."""
+        self.image.make_place()
+        with translated(f"looking at the image {other.image.path}"):
+            return other.image.path.stat().st_dev == self.image.path.parent.stat().st_dev
+
+    def _remove_new_image(self) -> Path:
+        """Remove what a process has left of a new image that it did not finish; return its place."""
+        directory = self.image.path.with_name(NEW_IMAGE)
+        for each in (directory, directory.with_name(UNFINISHED_CHECKPOINT)):
+            shutil.rmtree(each, ignore_errors=True)
+        return directory
+
+    def shared_files(self) -> set[tuple[int, int]]:
+        """The device and inode of each of the image's files that has another hard link."""
+        found = set()
+        for path in self.image.path.glob("*.sst"):
+            with suppress(OSError):  # a compaction has just removed it
+                status = path.stat()
+                if status.st_nlink > 1:
+                    found.add((status.st_dev, status.st_ino))
+        return found
+
+    def watch_image(self) -> Callable[[], bool]:
+        """Return a function that tells whether the present image is certainly still in place."""
+        epoch = self.image.epoch
+        return lambda: not self._replacing.locked() and self.image.epoch == epoch
+
+    def log_bytes(self, after: int, last: int) -> int:
+        """The payload bytes of the stored log entries in (`after`, `last`]."""
+        return self._store.group(self._group).sizes.between(after, last)
+
+    def compact_log(self, index: Index) -> None:
+        """Let go of the log up to and including `index`."""
+        self._store.compact(self._group, index, self._store.group(self._group).start.conf)
+
+    def drop_log(self, first: Index) -> None:
+        """Let go of the log from `first` on, since damage has cost some of those entries."""
+        self._store.drop_entries(self._group, first)
+
+    def digest(self) -> Callable[[], ImageDigest]:
+        """A digest of the image as it is now, to be computed in any thread. Raises StorageError."""
+        meta = self.image.meta()
+        assert meta is not None
+        return partial(_digest, point_of(self.image.path, meta), self.image.items())
+
+    # Snapshots of others.
+
+    @property
+    def incoming(self) -> Path:
+        """Where the files of a snapshot are put together."""
+        return self.image.path.parent / "incoming"
+
+    def set_incoming_aside(self) -> Path | None:
+        """Move the remains of a snapshot aside for any thread to remove; return their path, or None without any."""
+        aside = self.incoming.with_name("aside")
+        if not aside.exists():
+            if not self.incoming.exists():
+                return None
+            self.incoming.rename(aside)
+        return aside
+
+    def let_go(self) -> None:
+        """Let go of a snapshot that was prepared: its files may be changed from now on."""
+        self._prepared = None
+
+    def checkpoint(self, directory: Path) -> SnapshotMeta:
+        """A copy of the image in `directory`, by hard links, and what it is of; in any thread. The copy is read once.
+        Raises StorageError, and DamagedDataError when the image is damaged."""
+        taken = self.copy_to(directory)
+        _check_snapshot(directory, taken, rests=True)
+        return taken
+
+    def copy_to(self, directory: Path) -> SnapshotMeta:
+        """As `checkpoint`; nothing of the copy is read."""
+        with self._replacing:
+            while True:
+                meta = self.image.meta()
+                if meta is None:
+                    raise StorageError(f"there is nothing in the image {self.image.path}")
+                shutil.rmtree(directory, ignore_errors=True)
+                self.image.checkpoint(directory)
+                if self.image.meta() == meta:
+                    applied = point_of(self.image.path, meta).applied
+                    return SnapshotMeta(applied.index, applied.term, applied.conf)
+
+    def prepare(self, meta: SnapshotMeta) -> None:
+        """Read a snapshot whose files are all there and durable. Slow; in any thread. Raises StorageError."""
+        with translated(f"receiving a snapshot in {self.incoming}"):
+            sync_directory(self.incoming)
+        image = Image(self.incoming)
+        try:
+            point = _point_of_snapshot(image, meta)
+            with none_collected():
+                keyspace = Keyspace.load(point.keyspace, image.items())
+        finally:
+            image.close()
+        self._prepared = _Prepared(keyspace, point)
+
+    def install(self, meta: SnapshotMeta) -> tuple[Keyspace, AppliedPoint]:
+        """Make the prepared snapshot the image, and begin the log anew after it. Raises StorageError.
+
+        From the moment that the marker is durable, a start that finds it does what is left of this.
+        """
+        prepared = self._prepared
+        assert prepared is not None
+        assert prepared.point.applied.index == meta.index
+        self._prepared = None
+        with self._replacing:
+            self.image.close()
+            path = self.image.path
+            _mark(path, SNAPSHOT_MARKER, meta)
+            complete_install(path, self._store, self._group, is_whole=True)
+            self.image.reopen()
+            self.image.open_for_writing()
+        self._generations = prepared.point.keyspace.image_generations()
+        return prepared.keyspace, prepared.point.applied
+
+    def clear(self) -> None:
+        """Let go of the image and of the log. Raises StorageError. From the moment that the marker is durable, a start
+        that finds it does what is left of this."""
+        self.let_go()
+        with self._replacing:
+            self.image.close()
+            _mark(self.image.path, CLEAR_MARKER, SnapshotMeta(conf=OUTSIDE))
+            complete_install(self.image.path, self._store, self._group)
+            self.image.reopen()
+            self.image.open_for_writing()
+        self._generations = set()
+
+    def load(self, progress: Callable[[int], None] | None = None) -> tuple[Keyspace, AppliedPoint]:
+        """Read the image: the keyspace and the point that it is of. Nothing is written; what there is to tidy up is
+        left to the next flush. Raises DamagedDataError."""
+        meta = self.image.meta()
+        log = self._store.group(self._group)
+        log.keep_terms_behind(Index(0))
+        if meta is None:
+            if log.start.index:
+                raise DamagedDataError(
+                    f"the log of shard {self._group} begins after entry {log.start.index}, but its image is empty"
+                )
+            return Keyspace(), AppliedPoint()
+        point = point_of(self.image.path, meta)
+        if point.applied.index < log.start.index:
+            raise DamagedDataError(
+                f"the image of shard {self._group} ends at entry {point.applied.index},"
+                f" but its log begins after entry {log.start.index}"
+            )
+        if point.applied.index > log.last_index():
+            raise DamagedDataError(
+                f"the image of shard {self._group} is of entry {point.applied.index},"
+                f" but its log ends at entry {log.last_index()}: log files are missing"
+            )
+        garbage: list[int] = []
+        keyspace = Keyspace.load(point.keyspace, self.image.items(), progress, on_garbage=garbage.append)
+        self._generations = {*point.keyspace.image_generations(), *garbage}
+        # An image from when the node was outside the group counts as none: the log's start says who is a member.
+        return keyspace, AppliedPoint() if point.applied.conf.is_unknown else point.applied
+
+    def finish(self, writer: images.ImageWriter, point: FlushPoint) -> None:
+        """Make a flush durable, and let go of the generations that it names no more. In any thread.
+
+        The log up to the flush's index must be durable before the image is, which `appendfsync always` has seen to
+        and the others have not: a start would find an image of an entry that the log does not have.
+        """
+        self._store.sync()
+        writer.finish(_meta_of(point))
+        self._remove_new_image()
+        generations = point.keyspace.image_generations()
+        self.image.drop_generations(sorted(self._generations - generations))
+        self._generations = generations
+
+    def finish_new(self, new: Image, writer: images.ImageWriter, point: FlushPoint) -> None:
+        """Make a new image durable, read it, and have it take the place of the old one. In any thread. From the
+        moment that the marker is durable, a start that finds it does what is left of this."""
+        self._store.sync()
+        try:
+            writer.finish(_meta_of(point))
+        finally:
+            new.close()
+        applied = point.applied
+        meta = SnapshotMeta(applied.index, applied.term, applied.conf)
+        _check_snapshot(new.path, meta, rests=True)
+        with self._replacing:
+            self.image.close()
+            _mark(self.image.path, NEW_IMAGE_MARKER, meta)
+            complete_install(self.image.path, self._store, self._group, is_whole=True)
+            self.image.reopen()
+            self.image.open_for_writing()
+        self._generations = point.keyspace.image_generations()
+
+
+def _meta_of(point: FlushPoint) -> ImageMeta:
+    form = FORMAT if point.keyspace.has_slots else FORMAT_WITHOUT_SLOTS
+    return ImageMeta(form, point.applied.index, msgspec.msgpack.encode(point))
+
+
+def shard_groups(identity: NodeIdentity) -> list[GroupId]:
+    """The groups of the shards that a directory has."""
+    return [GroupId(FIRST_SHARD_GROUP + place) for place in range(identity.shards)]
+
+
+def open_shard(
+    directory: DataDirectory, store: LogStore, group: GroupId, opened: OpenImages | None = None
+) -> DiskShardStorage:
+    """A shard's storage, once an installation that was begun is finished. `opened` are the node's open images. Raises
+    StorageError."""
+    path = directory.image_path(group)
+    if not store.is_aside:
+        _complete_restore(path, store, group)
+    complete_install(path, store, group)
+    return DiskShardStorage(Image(path, opened), store, group)
+
+
+def new_shard(
+    directory: DataDirectory, store: LogStore, group: GroupId, conf: ConfState, opened: OpenImages
+) -> DiskShardStorage:
+    """The storage of a shard that was added to the cluster, whose log begins with some members. What a power cut leaves
+    of this is made anew. Raises StorageError."""
+    _restore_log(directory.image_path(group), store, group, SnapshotMeta(conf=conf))
+    identity = directory.identity
+    first_shards = identity.first_shards or identity.shards
+    directory.become(structs.replace(identity, shards=identity.shards + 1, first_shards=first_shards))
+    storage = open_shard(directory, store, group, opened)
+    storage.image.open_for_writing()
+    return storage
+
+
+def point_of(path: Path, meta: ImageMeta) -> FlushPoint:
+    """What the meta record of the image at `path` says. Raises DamagedDataError."""
+    try:
+        return _decode_point(meta.state)
+    except msgspec.MsgspecError as error:
+        raise DamagedDataError(f"the image {path} has no readable state: {error}") from error
+
+
+def _digest(point: FlushPoint, records: Iterator[tuple[bytes, bytes]]) -> ImageDigest:
+    named = point.keyspace.prefixes()
+    whole = hashlib.sha256(msgspec.msgpack.encode(point))
+    keys = 0
+    for key, record in records:
+        if key[:4] in named:
+            whole.update(b"%d %d " % (len(key), len(record)) + key + record)
+            keys += 1
+            if keys % REST_EVERY == 0:
+                time.sleep(REST_SECONDS)
+    return ImageDigest(point, keys, whole.hexdigest())
+
+
+class _Prepared(NamedTuple):
+    """A snapshot that was received and read. It holds no file open, since it may wait long to be installed."""
+
+    keyspace: Keyspace
+    point: FlushPoint
+
+
+def _point_of_snapshot(image: Image, expected: SnapshotMeta) -> FlushPoint:
+    meta = image.meta()
+    if meta is None:
+        raise DamagedDataError("a snapshot without anything in it")
+    point = point_of(image.path, meta)
+    if point.applied.index != expected.index or point.applied.term != expected.term:
+        raise DamagedDataError(f"a snapshot of entry {point.applied.index} instead of {expected.index}")
+    return point
+
+
+def _check_snapshot(path: Path, expected: SnapshotMeta, *, rests: bool = False) -> None:
+    """Read all of a snapshot, or of an image. `rests`: the node's own thread goes on meanwhile. Raises
+    DamagedDataError."""
+    image = Image(path)
+    try:
+        _point_of_snapshot(image, expected)
+        for number, _ in enumerate(image.items(), 1):
+            if rests and number % REST_EVERY == 0:
+                time.sleep(REST_SECONDS)
+    finally:
+        image.close()
+
+
+def _mark(image: Path, name: str, meta: SnapshotMeta) -> None:
+    """Say, durably, that something is to take the image's place. Raises StorageError."""
+    with translated(f"replacing the image {image}"):
+        write_file(image.with_name(name), msgspec.msgpack.encode(meta))
+
+
+def _restore_log(image: Path, store: LogStore, group: GroupId, start: SnapshotMeta) -> None:
+    """Begin a shard's log anew, durably. While the store is repaired a restart would find the old log, so a marker
+    has it do this again; the node acknowledges nothing while the marker exists. Raises StorageError."""
+    store.restore(group, start)
+    store.sync()
+    if store.is_aside:
+        with translated(f"making {image.parent}"):
+            make_directory(image.parent)
+        _mark(image, RESTORE_MARKER, start)
+        store.after_replacement.append(partial(_remove_restore_marker, image))
+
+
+def _complete_restore(image: Path, store: LogStore, group: GroupId) -> None:
+    """Begin a shard's log anew, if a process has ended that had done so only in a copy. Raises StorageError."""
+    marker = image.with_name(RESTORE_MARKER)
+    if marker.exists():
+        with translated(f"reading {marker}"):
+            start = msgspec.msgpack.decode(marker.read_bytes(), type=SnapshotMeta)
+        _restore_log(image, store, group, start)
+        _remove_restore_marker(image)
+
+
+def _remove_restore_marker(image: Path) -> None:
+    marker = image.with_name(RESTORE_MARKER)
+    with translated(f"removing {marker}"):
+        marker.unlink(missing_ok=True)
+        sync_directory(image.parent)
+
+
+def complete_install(image: Path, store: LogStore, group: GroupId, *, is_whole: bool = False) -> None:
+    """Do what is left of an installation of a snapshot, or of an image that was made anew, or of letting go of all, if
+    any was begun; before the image is opened. What is to be the image is read first, unless it is known to be whole:
+    the old one, and for a snapshot the log, go when it takes their place. Raises StorageError."""
+    for name, directory in ((SNAPSHOT_MARKER, "incoming"), (NEW_IMAGE_MARKER, NEW_IMAGE)):
+        marker, incoming = image.with_name(name), image.with_name(directory)
+        if not marker.exists():
+            continue
+        with translated(f"replacing the image {image}"):
+            meta = msgspec.msgpack.decode(marker.read_bytes(), type=SnapshotMeta)
+            if incoming.exists() and not is_whole:
+                _check_snapshot(incoming, meta)
+            if name == SNAPSHOT_MARKER and store.group(group).start.index < meta.index:
+                _restore_log(image, store, group, meta)
+            old = image.parent / "old"
+            if incoming.exists():
+                shutil.rmtree(old, ignore_errors=True)
+                if image.exists():
+                    image.rename(old)
+                incoming.rename(image)
+                sync_directory(image.parent)
+            shutil.rmtree(old, ignore_errors=True)
+            marker.unlink()
+            sync_directory(image.parent)
+    marker = image.with_name(CLEAR_MARKER)
+    if marker.exists():
+        with translated(f"removing the image {image}"):
+            _restore_log(image, store, group, msgspec.msgpack.decode(marker.read_bytes(), type=SnapshotMeta))
+            for name in (image.name, "incoming", "aside", NEW_IMAGE, UNFINISHED_CHECKPOINT):
+                shutil.rmtree(image.with_name(name), ignore_errors=True)
+            marker.unlink()
+            sync_directory(image.parent)
+
+
+class _NewImageWriter:
+    """Writes a new image that will take the place of the shard's present one."""
+
+    def __init__(self, storage: DiskShardStorage, image: Image, writer: images.ImageWriter) -> None:
+        self._storage = storage
+        self._image = image
+        self._writer = writer
+        self.put = writer.put
+        self.put_all = writer.put_all
+        self.put_pieces = writer.put_pieces
+        self.delete = writer.delete
+
+    def finish(self, point: FlushPoint) -> None:
+        """Make the new image durable, and replace the old one with it."""
+        self._storage.finish_new(self._image, self._writer, point)
+
+    def abort(self) -> None:
+        """Discard the unfinished image."""
+        self._writer.abort()
+        self._image.close()
+        shutil.rmtree(self._image.path, ignore_errors=True)
+
+
+class _PointWriter:
+    """An image writer that records a FlushPoint."""
+
+    def __init__(self, storage: DiskShardStorage, writer: images.ImageWriter) -> None:
+        self._storage = storage
+        self._writer = writer
+        self.put = writer.put
+        self.put_all = writer.put_all
+        self.put_pieces = writer.put_pieces
+        self.delete = writer.delete
+        self.abort = writer.abort
+
+    def finish(self, point: FlushPoint) -> None:
+        """Make the flush durable."""
+        self._storage.finish(self._writer, point)

@@ -1,0 +1,54 @@
+"""How much memory this process can get from the operating system."""
+
+from __future__ import annotations
+
+import os
+import resource
+from contextlib import suppress
+from pathlib import Path
+
+from redraft.resp.budget import UNLIMITED
+from redraft.server.system import cgroups
+
+PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+RUNTIME_BYTES = 64 << 20
+"""What the interpreter and the storage engine use without any keys."""
+SHARES_VARIABLE = "_REDRAFT_MEMORY_SHARES"
+"""A supervisor tells its children in this environment variable how many of them share the machine."""
+
+
+def machine_bytes(root: Path = Path("/")) -> int:
+    """This process's share of physical memory, or of the lowest limit of its cgroup (v1 or v2) and that one's
+    ancestors, less the runtime."""
+    limits = [os.sysconf("SC_PHYS_PAGES") * PAGE_BYTES]
+    for directory in cgroups.directories("memory", root):
+        for file in ("memory.max", "memory.limit_in_bytes"):
+            with suppress(OSError, ValueError):  # not mounted here, or "max"
+                limits.append(int((directory / file).read_text()))
+    return max(RUNTIME_BYTES, min(limits) // int(os.environ.get(SHARES_VARIABLE, "1")) - RUNTIME_BYTES)
+
+
+def address_space_bytes() -> int:
+    """What `ulimit -v` and `ulimit -d` leave for data, apart from the runtime and from reserved but unused mappings."""
+    mapped, resident = _usage_bytes()
+    return max(RUNTIME_BYTES, _resource_limit_bytes() - (mapped - resident) - RUNTIME_BYTES)
+
+
+def free_bytes(capacity_bytes: int) -> int:
+    """How much of a capacity the process has not used, counting buffers, garbage and fragmentation."""
+    mapped, resident = _usage_bytes()
+    return min(capacity_bytes + RUNTIME_BYTES - resident, _resource_limit_bytes() - mapped)
+
+
+def _resource_limit_bytes() -> int:
+    limits = [resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_DATA)]
+    return min([limit for limit in limits if limit != resource.RLIM_INFINITY], default=UNLIMITED)
+
+
+def _usage_bytes() -> tuple[int, int]:
+    """The mapped and the resident size of the process; zeros if they cannot be read."""
+    try:
+        mapped, resident = Path("/proc/self/statm").read_bytes().split()[:2]
+    except OSError:
+        return 0, 0
+    return int(mapped) * PAGE_BYTES, int(resident) * PAGE_BYTES

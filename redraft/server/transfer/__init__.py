@@ -1,0 +1,1 @@
+"""Bulk transfers: snapshots, SYNC and MIGRATE."""

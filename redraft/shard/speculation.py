@@ -1,0 +1,548 @@
+"""Scripts: the leader executes them on trial, and what they wrote is logged.
+
+Theory. What a script does is known when it has been executed, and not before. Every replica could execute it; but then
+each would need the same interpreter with the same limits, and one that runs too long or out of memory would do so
+everywhere. So only its *effects* are logged, the writes that it called (as Redis does since 7.0), and each replica
+executes them as a transaction.
+
+A trial needs the very state in which its entry will be executed. So a batch that holds a script is proposed when
+nothing is under way, and all of it up to its last script is executed on trial, under the time and the seed that its
+entry will have; then everything is put back (`keyspace.undo_log`). Writes that depend on chance or on the time come out
+the same when the effects are executed *in earnest*, after the commit: the same writes draw the same random numbers in
+the same order. Reads have a generator of their own. A write that changed nothing and drew nothing is no effect.
+
+The answer of a script is the one that it gave on trial; its client gets it when the effects have been executed. A batch
+whose scripts wrote nothing needs no entry.
+
+Scripts that wrote once each, one behind the other, are logged and executed like any run of writes.
+
+The reply of a blind write (`Command.blind_argc`) is known beforehand. So the trial executes it only when something
+looks at the keyspace afterwards; blind writes at the end of a trial are neither done nor undone.
+
+How long a script takes is known only afterwards, too. So the trial counts the time of each owner, and the node may take
+the later calls of one whose turn is over out of the batch (`node.clients.scheduler`).
+
+Writes are measured before they are executed, and refused if they do not fit in memory (`trial_meter`). An ordinary
+write or transaction that may not fit is tried for that reason alone; it is called *metered*.
+
+A node that stops may end a script that takes long. Then nothing is executed of its batch: a script is done whole, as
+far as it goes by itself, or not at all.
+
+What this leaves out: the language of the scripts. A tried command's handler gets the `Trial` as its context.
+
+The file is long because what a script calls, and how its batch is tried, change the same state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sized
+from copy import copy
+from functools import partial
+from random import Random
+from typing import Any, Protocol
+
+import msgspec
+
+from redraft.commands import errors, parse
+from redraft.commands.command import Command, Kind, Reply
+from redraft.commands.context import Context
+from redraft.commands.table import CommandTable
+from redraft.errors import CommandError
+from redraft.keyspace.keyspace import Keyspace
+from redraft.keyspace.undo_log import KeyspaceTrial
+from redraft.resp.budget import TOO_LARGE_AFTER_WRITE, reply_bytes
+from redraft.resp.encoder import ENCODED_OK, encode
+from redraft.resp.reply import OK
+from redraft.shard import entry
+from redraft.shard.batch import NOT_DONE, Batch, Repetition, Run, Transaction, TransactionStep
+from redraft.shard.effects import Effect, Part, logged, parts_of
+from redraft.shard.executor import RUN_NS, Executor, taker_of
+from redraft.shard.speculation_meter import Quota, TrialMeter
+from redraft.shard.used_keys import note
+
+BULK = 100
+"""How many calls a bulk form is given at once."""
+
+
+class GivenUpError(Exception):
+    """The node stops, and waits for no script any more."""
+
+
+class Surroundings(Protocol):
+    """What surrounds the shard: the node."""
+
+    @property
+    def gives_up(self) -> bool:
+        """Whether it stops, and waits for no script any more."""
+
+    def answer(self, command: Command, argv: list[bytes]) -> Reply:
+        """Execute a command of the node."""
+
+    def on_tried(self, batch: Batch) -> None:
+        """The batch's trial is over, and has shown which keys it will change."""
+
+    def end_turn(self, owner: object, spent_ns: int, take_out: Callable[[], list[list[bytes]]]) -> bool:
+        """The scripts of an owner have taken so long. Returns whether its turn is over; then the node may have called
+        `take_out`, which takes its later calls out of the batch, and returns them."""
+
+
+class TrialContext(Context):
+    """The context of writes on trial, which counts how often they draw random numbers."""
+
+    __slots__ = ("draws",)
+
+    def __init__(self, keyspace: Keyspace) -> None:
+        super().__init__(keyspace)
+        self.draws = 0
+
+    @property
+    def random(self) -> Random:
+        """The entry's random generator, the same on every replica. Asking for it counts as drawing from it."""
+        self.draws += 1
+        return super().random
+
+
+class _TriedRun(msgspec.Struct):
+    """A run of scripts while it is tried."""
+
+    database: int
+    waiters: Sized
+    """Those who wait for elements: they are served between two scripts."""
+    started_ns: int
+    """When the last call began whose start is known."""
+    position: int = 0
+    """Which call is executed now."""
+    replies: list[Reply] = []
+    effects: list[list[Effect]] = []
+
+
+class Trial:
+    """Executes scripts on trial; it is also the context that their handlers get."""
+
+    def __init__(self, earnest: Executor, table: CommandTable, monotonic_ns: Callable[[], int], reads: Random) -> None:
+        """`earnest` executes what is committed; `reads` is what reads draw from."""
+        self.table = table
+        self.compares = False
+        """Whether a write must answer in earnest as it did on trial; for tests."""
+        self.database = 0
+        """The database that the script has selected."""
+        self.surroundings: Any = None
+        """What surrounds the shard: has the methods of `Surroundings`, and those that tried commands need."""
+        self.quota: Quota | None = None
+        """The node's memory limits."""
+        self._meter: TrialMeter
+        self._header: entry.EntryHeader
+        self._parts: dict[int, list[Part]] = {}
+        """What is logged for the items that were tried so far, by position."""
+        self._monotonic_ns = monotonic_ns
+        self._earnest = earnest
+        self._executor = Executor(earnest.keyspace, table, monotonic_ns, reads)
+        self._executor.counts_calls = False
+        self._context = TrialContext(earnest.keyspace)
+        self._executor.write_context = self._context
+        self._undo: KeyspaceTrial
+        self._run: _TriedRun
+        self._effects: list[Effect] = []
+        self._blind: list[Effect] = []
+        """Blind writes that are not executed yet."""
+        self._spent_ns: dict[object, int] = {}
+        """What the scripts of each owner have taken in this trial."""
+        self._uncharged_ns = 0
+        """What scripts have taken since an owner was last charged."""
+        self._seed: int | None = None
+        """The last trial's seed for `math.random`, until a script has drawn by it."""
+
+    def take_seed(self) -> int | None:
+        """The seed by which the scripts of an entry draw, 32 bits of the entry's own; None when asked again."""
+        seed, self._seed = self._seed, None
+        return seed
+
+    # A batch.
+
+    def hold(self, batch: Batch, time_ms: int, seed: int, *, has_turns: bool) -> None:
+        """Execute a batch on trial, and complete what is to be logged of it. `has_turns`: calls may be left for a later
+        batch. Raises GivenUpError."""
+        executor = self._executor
+        executor.install_keyspace(self._earnest.keyspace)
+        executor.read_context.uses = self._earnest.uses
+        executor.read_context.key_cursors = self._earnest.read_context.key_cursors
+        executor.limit_replies(self._earnest.read_context.replies)
+        self._meter = TrialMeter(self.quota, batch)
+        tried = {each.item: each for each in batch.tried}
+        self._undo = KeyspaceTrial(self._earnest.keyspace)
+        self._seed = seed & 0xFFFFFFFF
+        try:
+            self._header = entry.EntryHeader(time_ms, seed)
+            executor.begin(self._header)
+            for position in range(batch.tried[-1].item + 1):
+                run = batch.items[position]
+                command = run.command
+                self.catch_up()
+                if position in tried:
+                    if isinstance(command, Transaction) and self._is_spoiled(command, time_ms):
+                        parts = []
+                        batch.items[position] = run._replace(command=NOT_DONE)
+                    elif isinstance(command, Transaction):
+                        parts = self._transaction_parts(command, batch, position)
+                    elif isinstance(command, Repetition):
+                        parts = []  # all its calls were taken out
+                    elif not command.tried:
+                        parts = self._metered(command, batch, position)
+                    else:
+                        scripts, replies = self._scripts(command, batch, position, has_turns=has_turns)
+                        parts = parts_of(scripts)
+                        repeat = partial(self._repeat, parts, replies)
+                        batch.items[position] = run._replace(command=Repetition(repeat))
+                    _, fragment, selected = tried[position]
+                    batch.fragments[fragment], count = logged(parts, selected)
+                    batch.logged += count
+                    self._parts[position] = parts
+                else:
+                    self._execute_ordinary(run)
+                if self.surroundings.gives_up:
+                    raise GivenUpError
+            self._undo.unexecuted = ((each.database, each.argv[each.command.first_key]) for each in self._blind)
+        finally:
+            self._blind, self._spent_ns, self._uncharged_ns = [], {}, 0
+            self._parts = {}
+            self._undo.undo()
+            self._context.served = []
+        batch.tried = []
+        batch.reserved_bytes, batch.expected_bytes = self._meter.total_bytes(), 0
+        batch.touched = self._undo
+        self.surroundings.on_tried(batch)
+
+    def _execute_ordinary(self, run: Run) -> None:
+        """Execute the writes of an item that is logged as it came."""
+        command = run.command
+        if isinstance(command, Transaction):
+            self._executor.transaction(None, Transaction([step for step in command.steps if step.command]))
+        elif isinstance(command, Command) and command.kind is Kind.DATA_WRITE:
+            self._executor.write(None, command, run.argvs, run.database)
+
+    def _roll_back_to(self, batch: Batch, item: int) -> None:
+        """Discard what an item has written: undo the whole trial, and repeat the writes of the items before it."""
+        executor = self._executor
+        executor.enter_transaction(inside=False)
+        self._undo.undo()
+        self._undo = KeyspaceTrial(self.keyspace)
+        executor.begin(self._header)
+        for position in range(item):
+            if position not in self._parts:
+                self._execute_ordinary(batch.items[position])
+            for effects, is_run in self._parts.get(position, ()):
+                executor.enter_transaction(inside=not is_run)
+                for effect in effects:
+                    if effect.command.kind is Kind.DATA_WRITE:
+                        executor.write(None, effect.command, [effect.argv], effect.database)
+                executor.enter_transaction(inside=False)
+
+    def _metered(self, command: Command, batch: Batch, item: int) -> list[Part]:
+        """Admit or refuse an ordinary write. Returns what is logged for it."""
+        _, argvs, database, _ = batch.items[item]
+        self._meter.begin_call()
+        try:
+            if command.denies_oom and self.quota is not None and self.quota.is_full():
+                raise CommandError(errors.OUT_OF_MEMORY)
+            self._charge_growth(command, argvs[0], database)
+        except CommandError as error:
+            return self._refuse(batch, item, error)
+        if item < batch.tried[-1].item:  # otherwise nothing needs its result before the commit
+            self._executor.write(None, command, argvs, database)
+        return [Part([Effect(command, argvs[0], database)], is_run=True)]
+
+    def _transaction_parts(self, transaction: Transaction, batch: Batch, item: int) -> list[Part]:
+        """Try a transaction. Returns what is logged for it: nothing if it is metered and does not fit."""
+        self._meter.begin_call()
+        meter = copy(self._meter)
+        try:
+            return [Part(self._transaction(transaction, batch.items[item].takers[0][0]), is_run=False)]
+        except CommandError as error:
+            self._meter = meter
+            self._roll_back_to(batch, item)
+            return self._refuse(batch, item, errors.exec_aborted_by(error))
+
+    def _charge_growth(self, command: Command, argv: list[bytes], database: int) -> None:
+        if database < self.keyspace.limit:  # otherwise the write will fail
+            self._context.select(database)
+            self._meter.charge_growth(self._context, command, argv)
+
+    def _refuse(self, batch: Batch, item: int, error: CommandError) -> list[Part]:
+        self._earnest.errors.count(error.text)
+        replies = [error.with_traceback(None)]
+        batch.items[item] = batch.items[item]._replace(command=Repetition(lambda: replies))
+        return []
+
+    def _is_spoiled(self, transaction: Transaction, time_ms: int) -> bool:
+        """Whether a key that a transaction relies on was changed before it, or is over."""
+        return transaction.until_ms <= time_ms or any(map(self._undo.has_touched, transaction.watched))
+
+    def _scripts(
+        self, command: Command, batch: Batch, item: int, *, has_turns: bool
+    ) -> tuple[list[list[Effect]], list[Reply]]:
+        """Execute a run of scripts; their effects, script by script, and their replies."""
+        _, argvs, database, takers = batch.items[item]
+        first_ns = self._monotonic_ns()
+        run = self._run = _TriedRun(database, self.keyspace.waiters.by_place, first_ns)
+        replies = run.replies
+        is_in_bulk = command.run is not None and self._earnest.slow_ns >= RUN_NS
+        self._executor.enter_transaction(inside=True)
+        while (done := len(replies)) < len(argvs):
+            self.begin_call(0)
+            began_ns = run.started_ns
+            some = self._attempt_some(command, argvs[done : done + BULK]) if is_in_bulk else None
+            for reply in some or [self.attempt(command, argvs[done])]:
+                if type(reply) is not int and reply is not OK and reply is not None:
+                    reply = self._executor.limited(command, taker_of(takers, len(replies)), reply)
+                replies.append(reply)
+            now_ns, last = self._monotonic_ns(), len(replies) - 1
+            if now_ns - run.started_ns >= self._earnest.slow_ns:
+                self._tell_slow(taker_of(takers, last), command, argvs[last], now_ns - run.started_ns)
+            run.started_ns = now_ns
+            self._uncharged_ns += now_ns - began_ns
+            if self._uncharged_ns >= RUN_NS and has_turns:
+                self._charge(taker_of(takers, last), batch, item, last + 1)
+        self.begin_call(0)
+        self._executor.enter_transaction(inside=False)
+        del self._run
+        self._note_uses(command, argvs, database)
+        self._count(command, argvs, replies, run.started_ns - first_ns)
+        return run.effects, replies
+
+    def _charge(self, owner: object, batch: Batch, item: int, position: int) -> None:
+        """Charge the last millisecond or so to the owner of the call that has just ended; `item` and `position` name
+        the next call. To find the owner of each call would take longer than most calls do."""
+        spent_ns = self._spent_ns.pop(owner, 0) + self._uncharged_ns
+        self._uncharged_ns = 0
+        if not self.surroundings.end_turn(owner, spent_ns, partial(batch.take_out, owner, item, position)):
+            self._spent_ns[owner] = spent_ns
+
+    def _attempt_some(self, command: Command, argvs: list[list[bytes]]) -> list[Reply] | None:
+        """Execute the leading calls by their command's bulk form, and return their replies; None if it does not
+        apply."""
+        assert command.run is not None
+        try:
+            replies = command.run(self, argvs) if len(argvs) > 1 else None
+        except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
+            begun = self._run.position + 1 - len(self._run.replies)  # none that has done something is executed again
+            return [self._executor.failed(command, argvs[0], error)] * begun
+        if replies and isinstance(replies[-1], BaseException):
+            if not isinstance(replies[-1], Exception):
+                raise replies[-1]
+            replies[-1] = self._executor.failed(command, argvs[len(replies) - 1], replies[-1])
+        return replies
+
+    def begin_call(self, position: int) -> None:
+        """End one call of a run, and begin another. A bulk form calls this before any call but its first uses the
+        trial; `position` is that call's place among the calls that the bulk form was given."""
+        run = self._run
+        if run.waiters:
+            self.catch_up()
+            self._executor.enter_transaction(inside=False)
+            self._executor.enter_transaction(inside=True)
+        self._meter.begin_call()
+        run.position = len(run.replies) + position
+        self.database = run.database
+        self._effects = []
+        run.effects.append(self._effects)
+
+    def on_last_call(self, began_ns: int) -> None:
+        """A bulk form reports when its last call began. It begins no call once it has run for `RUN_NS`, so no earlier
+        call was slow."""
+        self._run.started_ns = began_ns
+
+    def _tell_slow(self, owner: object, command: Command, argv: list[bytes], took_ns: int) -> None:
+        if self._earnest.on_slow is not None:
+            self._earnest.on_slow(owner, command, argv, took_ns)
+
+    def _count(self, command: Command, argvs: list[list[bytes]], replies: list[Reply], took_ns: int) -> None:
+        """Clients' scripts were executed: count them here, since in earnest only their effects are."""
+        calls = len(argvs)
+        command.calls += calls
+        command.nanoseconds += took_ns
+        command.took[(took_ns // calls).bit_length()] += calls
+        for reply in replies:
+            if isinstance(reply, CommandError):
+                self._earnest.count_failure(command, reply)
+        if self._earnest.slots is not None:
+            self._earnest.slots.note(command, argvs, took_ns, replies)
+
+    def _transaction(self, transaction: Transaction, owner: object) -> list[Effect]:
+        """Execute a transaction on trial, and put what its tried commands did in their place; all that it wrote."""
+        executor, steps = self._executor, transaction.steps
+        effects: list[Effect] = []
+        executor.enter_transaction(inside=True)
+        for position, (command, argv, database, _) in enumerate(steps):
+            if command is None or command.kind is not Kind.DATA_WRITE:
+                continue
+            if not command.tried:
+                if transaction.is_metered:
+                    self._charge_growth(command, argv, database)
+                executor.write(None, command, [argv], database)
+                effects.append(Effect(command, argv, database))
+                continue
+            self._effects = []
+            self.database = database
+            started_ns = self._monotonic_ns()
+            reply = executor.limited(command, owner, self.attempt(command, argv))
+            self.catch_up()
+            took_ns = self._monotonic_ns() - started_ns
+            if took_ns >= self._earnest.slow_ns:
+                self._tell_slow(owner, command, argv, took_ns)
+            self._count(command, [argv], [reply], took_ns)
+            self._note_uses(command, [argv], database)
+            effects += self._effects
+            answer = partial(self._do_again, self._effects, reply)
+            steps[position] = TransactionStep(None, argv, database, answer)
+        executor.enter_transaction(inside=False)
+        return effects
+
+    def _note_uses(self, command: Command, argvs: list[list[bytes]], database: int) -> None:
+        """Record the keys that scripts were given as used: no entry shows the keys that they only read."""
+        if self._earnest.uses is not None:
+            context = self._executor.read_context
+            context.select(database)
+            note(self._earnest.uses, context, command, argvs)
+
+    # In earnest.
+
+    def _repeat(self, parts: list[Part], replies: list[Reply]) -> list[Reply]:
+        """Execute the effects of scripts in earnest, on no client's behalf; return the replies of the scripts."""
+        earnest = self._earnest
+        for effects, is_run in parts:
+            if is_run:
+                argvs = [effect.argv for effect in effects]
+                answers = earnest.write(None, effects[0].command, argvs, effects[0].database)
+                self._compare(effects, answers)
+            else:
+                earnest.enter_transaction(inside=True)
+                self._do_again(effects, None)
+                earnest.enter_transaction(inside=False)
+        return replies
+
+    def _do_again(self, effects: list[Effect], reply: Reply) -> Reply:
+        for effect in effects:
+            if effect.command.kind is Kind.SESSION:
+                self.surroundings.answer(effect.command, effect.argv)
+            else:
+                self._compare([effect], self._earnest.write(None, effect.command, [effect.argv], effect.database))
+        return reply
+
+    def _compare(self, effects: list[Effect], replies: list[Reply]) -> None:
+        if self.compares:
+            for effect, reply in zip(effects, replies, strict=True):
+                assert encode(reply, 3) == effect.reply, (effect, reply)
+
+    # For scripts.
+
+    @property
+    def time_ms(self) -> int:
+        """The time of the entry; it stands still while a script runs."""
+        return self._context.now_ms
+
+    @property
+    def keyspace(self) -> Keyspace:
+        """The keyspace with what was done on trial so far, but for blind writes since `catch_up`."""
+        return self._earnest.keyspace
+
+    def has_written(self) -> bool:
+        """Whether the script has written something."""
+        return any(effect.command.kind is Kind.DATA_WRITE and not effect.command.internal for effect in self._effects)
+
+    def select(self, number: bytes) -> None:
+        """Have the script's next commands be of another database. Raises CommandError."""
+        self.database = parse.database_number(number, self.keyspace.limit)
+
+    def record(self, argv: list[bytes]) -> None:
+        """Execute an internal command (REDRAFT SCRIPT, for example), and log it with what the script writes."""
+        self.catch_up()
+        command = self.table.lookup_logged(argv)
+        reply = self._executor.write(None, command, [argv], self.database)[0]
+        self._effects.append(Effect(command, argv, self.database, encode(reply, 3)))
+
+    def attempt(self, command: Command, argv: list[bytes]) -> Reply:
+        """Execute a tried command; its reply, an error included."""
+        assert command.handler is not None
+        try:
+            return command.handler(self, argv)
+        except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
+            return self._executor.failed(command, argv, error)
+
+    def storable(self, command: Command, reply: Reply) -> Reply:
+        """The reply of a write that is to be logged and stored in both protocols, or an error if that does not fit."""
+        if not command.keeps_reply:
+            try:
+                self._meter.charge_bytes(4 * reply_bytes(reply, is_regular=False))
+            except CommandError:
+                return CommandError(TOO_LARGE_AFTER_WRITE)
+        return reply
+
+    def put_off(self, command: Command, argv: list[bytes]) -> None:
+        """Put off a command of the node (PUBLISH) until the script's writes are committed: it may announce them."""
+        self._meter.charge_effect(command, argv)
+        self._effects.append(Effect(command, argv, self.database))
+
+    def read(self, command: Command, argv: list[bytes]) -> Reply:
+        """Execute a read of a script, whose arity was checked; its reply, an error included."""
+        if self._blind:
+            self.catch_up()
+        context = self._executor.read_context
+        context.database = self.database
+        context.db = self._earnest.keyspace.database(self.database)
+        try:
+            reply = command.handler(context, argv)  # type: ignore[misc]
+        except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
+            return self._executor.failed(command, argv, error)
+        self._earnest.lookups.look_in_script(context, command, argv, reply)
+        return reply
+
+    def write(self, command: Command, argv: list[bytes]) -> Reply:
+        """Execute a write of a script, whose arity was checked; its reply, an error included."""
+        if self._blind:
+            self.catch_up()
+        context, undo, database = self._context, self._undo, self.database
+        touches, draws = undo.touches, context.draws
+        context.database = database
+        context.db = self._earnest.keyspace.database(database)
+        size = 0
+        try:
+            size = self._meter.charge_effect(command, argv)
+            if command.growth is not None:
+                self._meter.charge_growth(context, command, argv)
+        except CommandError as refusal:
+            self._meter.refund_effect(size)
+            return refusal.with_traceback(None)  # never an effect: a replica would execute it
+        try:
+            reply = command.handler(context, argv)  # type: ignore[misc]
+        except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
+            reply = self._executor.failed(command, argv, error)
+        if touches != undo.touches or draws != context.draws or undo.is_reshaped:
+            answer = encode(reply, 3) if self.compares else b""
+            self._effects.append(Effect(command, argv, database, answer))
+        else:
+            self._meter.refund_effect(size)
+        return reply
+
+    def write_blindly(self, command: Command, argv: list[bytes]) -> Reply:
+        """As `write`, for a blind write. Raises CommandError if it does not fit in memory."""
+        self._meter.charge_effect(command, argv)
+        effect = Effect(command, argv, self.database, ENCODED_OK)
+        self._effects.append(effect)
+        self._blind.append(effect)
+        return OK
+
+    def write_each_blindly(self, command: Command, argvs: list[list[bytes]]) -> None:
+        """Record one blind write for each of several consecutive calls. The last belongs to the call that has just
+        begun; each of the others is all that an earlier call has done."""
+        database = self.database
+        effects = [Effect(command, argv, database, ENCODED_OK) for argv in argvs]
+        self._blind += effects
+        self._effects.append(effects.pop())
+        self._run.effects[-1:-1] = [[effect] for effect in effects]
+
+    def catch_up(self) -> None:
+        """Execute the blind writes: something is about to look at the keyspace."""
+        for effect in self._blind:
+            self._context.select(effect.database)
+            effect.command.handler(self._context, effect.argv)  # type: ignore[misc]
+        self._blind.clear()

@@ -1,0 +1,99 @@
+"""`redraft changes --follow` goes on where it was, at whichever node, unless the nodes have lost what it has told."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+from unittest.mock import MagicMock
+
+import pytest
+
+from redraft.cli.commands import changes
+from redraft.cli.common.client import NO_ANSWER, RefusedError
+from redraft.errors import UserError
+
+
+class Node:
+    """One that is lost once it has told what it has."""
+
+    def __init__(self, *found: list[Any]) -> None:
+        self.found = list(found)
+
+    def __call__(self, *words: str) -> Any:
+        if words == ("REDRAFT", "SHARDS"):
+            return [[b"id", 1, b"applied-index", 2, b"commit-index", 2]]
+        _, verb, _, _, first, *options = words
+        assert verb == "CHANGES"
+        later = [each for each in self.found if each[0] >= int(first)]
+        if not later:
+            raise UserError("redraft: it has closed the connection", exit_code=NO_ANSWER)
+        return later[:1] if "COUNT" in options else later
+
+    def __enter__(self) -> Node:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        pass
+
+
+def change(index: int, value: bytes) -> list[Any]:
+    return [index, 1000 * index, [[0, b"SET", b"a", value]]]
+
+
+@pytest.fixture
+def follow(redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch) -> Callable[..., Any]:
+    """Follow a log from entry 3 on, by one node after the other."""
+
+    def run(*nodes: Node) -> Any:
+        left = iter([Node(), *nodes])
+
+        def reach() -> Node:
+            if (node := next(left, None)) is None:
+                raise UserError("redraft: that was the last one")
+            return node
+
+        monkeypatch.setattr(changes, "Reacher", lambda *_: reach)
+        monkeypatch.setattr(changes, "AGAIN_SECONDS", 0)
+        return redraft("changes", "1", "--follow", "--from", "3", "--json")
+
+    return run
+
+
+def test_each_change_is_told_once_whichever_node_is_asked(follow: Callable[..., Any]) -> None:
+    first, second, third = change(3, b"1"), change(5, b"2"), change(6, b"3")
+    done = follow(Node(first, second), Node(first), Node(first, second, third))
+    assert [each["index"] for each in done.records] == [3, 5, 6]
+    assert "that was the last one" in done.err
+
+
+@pytest.mark.parametrize("others", [(change(5, b"other"),), (change(6, b"other"), change(7, b"4"))])
+def test_what_came_in_place_of_lost_changes_is_not_told_as_if_it_followed_them(
+    follow: Callable[..., Any], others: tuple[list[Any], ...]
+) -> None:
+    """As after a power cut of all nodes with `appendfsync everysec`."""
+    first = change(3, b"1")
+    done = follow(Node(first, change(5, b"2")), Node(first, *others))
+    assert [each["index"] for each in done.records] == [3, 5]
+    assert (done.status, "have lost entry 5, which was told" in done.err) == (1, True)
+
+
+def test_a_replica_is_found_and_must_be_up_to_date(
+    redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def outsider(*words: str) -> Any:
+        nodes = [[b"id", 1, b"address", b"db1:1"], [b"id", 2, b"address", b"db2:1"]]
+        table = [b"nodes", nodes, b"shards", [[b"id", 1, b"replicas", [2]]]]
+        return {"SHARDS": [[b"id", 1, b"applied-index", None]], "TABLE": table}[words[1]]
+
+    def isolated_replica(*words: str) -> Any:
+        if words[0] == "EXISTS":
+            raise RefusedError("redraft: CLUSTERDOWN", exit_code=4)
+        if words[1] == "SHARDS":
+            return [[b"id", 1, b"applied-index", 3, b"slots", b"0-99"]]
+        return [change(3, b"1")] if words[4] == "-" else []
+
+    nodes = {"": MagicMock(side_effect=outsider), "db2:1": MagicMock(side_effect=isolated_replica)}
+    monkeypatch.setattr(changes, "Reacher", lambda *_: lambda address="": nodes[address])
+    done = redraft("changes", "--json")
+    assert (done.status, [each["index"] for each in done.records]) == (4, [3])
+    assert "may lack the latest changes" in done.err

@@ -1,0 +1,82 @@
+"""`redraft cluster create` tells no node of a cluster that could never be founded: it would wait for ever."""
+
+from __future__ import annotations
+
+import json
+import socket
+import ssl
+from unittest.mock import Mock
+
+import pytest
+
+from redraft.cli.commands import create
+from redraft.cli.common.client import NO_ANSWER, Tls
+from redraft.errors import UserError
+
+
+@pytest.mark.parametrize(
+    ("addresses", "said"),
+    [
+        (("127.0.0.1:1", "127.0.0.1:1"), "a node is named twice"),
+        (("localhost:1", "127.0.0.1:2", "127.0.0.1:1"), "a node is named twice"),
+        (
+            ("10.0.0.1", "127.0.0.1"),
+            "each machine takes 127.0.0.1:6379 for itself: name the node as the others reach it",
+        ),
+        (("10.0.0.1:", "10.0.0.2"), "'10.0.0.1:' is not HOST:PORT"),
+    ],
+)
+def test_a_list_that_cannot_be_right_is_refused(addresses: tuple[str, ...], said: str) -> None:
+    with pytest.raises(UserError, match=said) as raised:
+        create.run(["create", *addresses])
+    assert raised.value.exit_code == 2
+
+
+def test_a_node_that_is_still_starting_is_waited_for_but_not_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+    waited: list[float] = []
+    monkeypatch.setattr(create, "time", Mock(sleep=waited.append, monotonic=lambda: sum(waited)))
+    monkeypatch.setattr(create, "_wait_for_leaders", Mock())
+    refused, node = UserError("redraft: no node answers at a:1", exit_code=NO_ANSWER), Mock(password="")
+    monkeypatch.setattr(create, "reach", Mock(side_effect=[refused, refused, node]))
+    create.create(["a:1"], 1, 3, "", None)
+    node.assert_called_with("REDRAFT", "FOUND", "1", "1=a:1", "1", "3")
+    monkeypatch.setattr(create, "reach", Mock(side_effect=refused))
+    with pytest.raises(UserError, match="no node answers at a:1"):
+        create.create(["a:1"], 1, 3, "", None)
+
+
+@pytest.mark.parametrize(
+    ("step", "outcome", "is_waited_for"),
+    [
+        ("connect", ConnectionRefusedError(), True),
+        ("connect", socket.gaierror(), True),
+        ("handshake", ssl.SSLEOFError(), True),
+        ("receive", b"", True),
+        ("handshake", ssl.SSLCertVerificationError("certificate verify failed"), False),
+        ("receive", ssl.SSLError("tlsv1 alert unknown ca"), False),
+        ("receive", b"HTTP/1.1 400 Bad Request\r\n", False),
+    ],
+)
+def test_only_a_node_that_is_not_there_yet_is_waited_for(
+    step: str, outcome: OSError | bytes, is_waited_for: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A proxy in front of a node that starts takes the connection, and closes it."""
+    waited: list[float] = []
+    monkeypatch.setattr(create, "time", Mock(sleep=waited.append, monotonic=lambda: sum(waited)))
+    connect, context = Mock(), Mock()
+    steps = {"connect": connect, "handshake": context.wrap_socket, "receive": context.wrap_socket.return_value.recv}
+    steps[step].side_effect = outcome if isinstance(outcome, OSError) else lambda _: outcome
+    monkeypatch.setattr(socket, "create_connection", connect)
+    monkeypatch.setattr(Tls, "context", lambda _: context)
+    with pytest.raises(UserError) as raised:
+        create.create(["a:1"], 1, 3, "", Tls())
+    assert (raised.value.exit_code, bool(waited)) == (NO_ANSWER, is_waited_for)
+
+
+@pytest.mark.parametrize(("nodes", "shards", "replicas"), [(1, 1, 1), (5, 1, 5), (2, 4, 2), (5, 4, 3)])
+def test_json_reports_the_actual_replica_count(
+    nodes: int, shards: int, replicas: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(create, "create", Mock())
+    create.run(["create", *(f"127.0.0.1:{n + 1}" for n in range(nodes)), "--shards", str(shards), "--json"])
+    assert json.loads(capsys.readouterr().out)["replicas"] == replicas

@@ -1,0 +1,75 @@
+"""What `redraft import` brings to a node that runs."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from redraft.cli.common.client import NodeClient
+from redraft.errors import UserError
+from redraft.rdb import file_writer
+from redraft.rdb.contents import ListContent, StringContent
+from redraft.rdb.encode import encode
+from redraft.shard.entry import pack
+from support.command_line import redraft, told
+from support.processes import Server
+
+PAST_MS, FUTURE_MS = 1_000_000_000_000, 4_000_000_000_000
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[NodeClient]:
+    server = Server(tmp_path / "node").wait_ready()
+    try:
+        with NodeClient(f"127.0.0.1:{server.port}") as client:
+            yield client
+    finally:
+        server.kill()
+
+
+def test_no_key_expires_before_all_commands_of_an_append_only_file_are_executed(
+    node: NodeClient, tmp_path: Path
+) -> None:
+    """A Redis logs DEL when a key expires. So each key was still there for the commands that stand before that."""
+    out = io.BytesIO()
+    file = file_writer.FileWriter(out.write)
+    for name in (b"saved", b"over"):
+        file.add(file_writer.key(name, PAST_MS, encode(ListContent([b"a"]))))
+    file.add(file_writer.key(b"later", FUTURE_MS, encode(StringContent(b"1"))))
+    file.end()
+    lines = (
+        "PERSIST saved",
+        f"SET session 1 PXAT {PAST_MS}", f"PEXPIREAT session {FUTURE_MS}",
+        "SET counter 1", f"PEXPIREAT counter {PAST_MS}", "INCR counter",
+        f"SET old 1 PXAT {PAST_MS}", "RENAME old new", "MOVE new 2",
+        "SELECT 3", "SET swapped 1", f"EXPIREAT swapped {FUTURE_MS // 1000}", "SWAPDB 3 4",
+    )  # fmt: skip
+    path = tmp_path / "appendonly.aof"
+    path.write_bytes(out.getvalue() + b"".join(pack(tuple(line.encode().split())) for line in lines))
+    told("import", path, "-a", node.address)
+    found = {}
+    for database in "0234":
+        node("SELECT", database)
+        found |= {name: node("PEXPIRETIME", name) for name in node("KEYS", "*")}
+    assert found == {b"saved": -1, b"session": FUTURE_MS, b"later": FUTURE_MS, b"swapped": FUTURE_MS}
+
+
+def test_an_import_that_ends_early_says_that_its_keys_do_not_expire(
+    node: NodeClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = tmp_path / "appendonly.aof"
+    path.write_bytes(pack((b"SET", b"session", b"1", b"PXAT", b"%d" % FUTURE_MS)))
+    for ending, expected in (KeyboardInterrupt(), 130), (UserError("redraft: out of memory", exit_code=4), 4):
+
+        def end(_: object, ending: BaseException = ending) -> None:
+            raise ending
+
+        monkeypatch.setattr("redraft.cli.transfer.change_applier.Changing.close", end)
+        node("FLUSHALL")
+        status, said = redraft("import", path, "-a", node.address)
+        assert node("PEXPIRETIME", "session") > FUTURE_MS
+        assert status == expected
+        assert "some keys will never expire: empty the target" in said

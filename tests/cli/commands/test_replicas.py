@@ -1,0 +1,174 @@
+"""`redraft replicas`, `rebalance` and `diff`, as the nodes' answers make them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, cast
+
+import pytest
+
+from redraft.cli.commands.replicas import (
+    STUCK_SECONDS,
+    differences,
+    in_words,
+    promote,
+    rebalance_replicas,
+    replicas,
+    take_out,
+)
+from redraft.cli.common.client import NO_ANSWER, AnyNode, NodeClient, Reacher, RefusedError
+from redraft.cli.common.progress import ProgressLine
+from redraft.errors import UserError
+
+MOVE = [b"id", 3, b"from", [1, 2], b"to", [1, 4]]
+
+
+LATE = RefusedError("redraft: UNKNOWN it was not done in time: node 2 is leaving")
+
+
+class Node:
+    """One that answers what it is told to, one answer after the other."""
+
+    def __init__(self, *answers: Any) -> None:
+        self.answers = list(answers)
+        self.asked: list[str] = []
+
+    def __call__(self, *words: str, meanwhile: Callable[[], None] | None = None) -> Any:
+        self.asked.append(" ".join(words[1:]))
+        if meanwhile is not None:
+            meanwhile()
+        answer = self.answers.pop(0)
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
+
+    def __enter__(self) -> Node:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        pass
+
+    def close(self) -> None:
+        pass
+
+
+def table(*shards: tuple[int, list[int], list[int]]) -> list[Any]:
+    """As `REDRAFT TABLE` has it: shards, their replicas, and those that leave."""
+    return [b"shards", [[b"id", number, b"replicas", on, b"leaving", off] for number, on, off in shards]]
+
+
+def test_a_rebalance_shows_how_far_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Who is told that it takes longer asks again."""
+    shown: list[str] = []
+    monkeypatch.setattr(ProgressLine, "show", lambda _, text: shown.append(text))
+    node = Node([MOVE, [b"id", 4, *MOVE[2:]]], LATE, [b"version", 7], b"OK")
+    looks = Node(table((3, [1, 2], []), (4, [1, 4], [2])), table((3, [4, 1], []), (4, [1, 4], [2])))
+    assert len(rebalance_replicas(cast(NodeClient, node), lambda: cast(NodeClient, looks), dry_run=False)) == 2
+    assert node.asked == ["REBALANCE PLAN", "REBALANCE", "TABLE", "REBALANCE"]
+    assert shown[0] == "[....................] 0 of 2 shards"
+    assert shown[1].startswith("[##########..........] 1 of 2 shards, ")
+
+
+def test_a_dry_run_moves_nothing(capsys: pytest.CaptureFixture[str]) -> None:
+    node = Node([MOVE])
+    found = rebalance_replicas(cast(NodeClient, node), lambda: cast(NodeClient, node), dry_run=True)
+    assert found == [{"id": 3, "from": [1, 2], "to": [1, 4]}]
+    assert node.asked == ["REBALANCE PLAN"]
+    assert capsys.readouterr() == ("", ""), "the plan is the answer"
+    assert in_words(found[0]) == "shard 3: from nodes 1 2 to 1 4"
+
+
+def test_a_refusal_is_told() -> None:
+    node = Node(RefusedError("redraft: ERR node 9 is not a member"), [b"version", 7])
+    with pytest.raises(RefusedError, match="node 9"):
+        replicas(cast(NodeClient, node), 1, [9])
+
+
+def test_what_has_changed_between_two_tables_is_told_in_sentences() -> None:
+    before = {"level": 8, "nodes": [{"id": 1, "address": "a:1"}, {"id": 2, "address": "b:1"}],
+              "shards": [{"id": 1, "replicas": [1, 2], "leaving": []}]}  # fmt: skip
+    after = {"level": 8, "nodes": [{"id": 1, "address": "a:2"}, {"id": 3, "address": "c:1"}],
+             "shards": [{"id": 1, "replicas": [1, 3], "leaving": [2]}]}  # fmt: skip
+    assert [*differences(before, before)] == []
+    assert [*differences(before, after)] == [
+        "node 1: address a:2, was a:1", "node 2 is gone", "node 3 is new",
+        "shard 1: replicas 1 3, was 1 2", "shard 1: leaving 2, was -",
+    ]  # fmt: skip
+
+
+def nobody() -> NodeClient:
+    """There is no other node."""
+    raise UserError("redraft: no node answers at b:1: Connection refused", exit_code=NO_ANSWER)
+
+
+def test_who_takes_a_node_out_waits_as_long_as_it_hands_over(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """A large shard is brought to another node in one step, during which the table stays as it is."""
+    gone = RefusedError("redraft: ERR node 2 is not a member")
+    node = Node(LATE, [b"version", 7], *[LATE, [b"version", 8]] * 9, gone, [b"version", 9])
+    take_out(cast(NodeClient, node), nobody, 2, "REMOVE", "2")
+    assert node.asked == ["REMOVE 2", "TABLE"] * 11
+    assert capsys.readouterr().err.splitlines() == [
+        "node 2 hands over what it has",
+        "node 2 is leaving: it takes a while, and redraft status tells how far the nodes are",
+    ]
+    leaderless = RefusedError(f"{LATE}, but nobody leads shard 3: see redraft status")
+    stuck = Node(leaderless, [b"version", 7], leaderless, [b"version", 7])
+    with pytest.raises(RefusedError, match="nobody leads shard 3"):
+        take_out(cast(NodeClient, stuck), nobody, 2, "REMOVE", "2")
+    now = iter([0.0, STUCK_SECONDS - 1, STUCK_SECONDS])
+    monkeypatch.setattr("redraft.cli.commands.replicas.time.monotonic", lambda: next(now))
+    stuck = Node(*[LATE, [b"version", 7]] * 3)
+    with pytest.raises(RefusedError, match="not done in time"):
+        take_out(cast(NodeClient, stuck), nobody, 2, "REMOVE", "2")
+    with pytest.raises(RefusedError, match="not a member"):
+        take_out(cast(NodeClient, Node(gone, [b"version", 7])), nobody, 2, "REMOVE", "2")
+
+
+def test_who_takes_a_node_out_gives_way_to_who_has_decided_otherwise_since() -> None:
+    """Two who ask again and again would undo what the other says, for ever."""
+
+    def answers(successor: int | None, version: int = 7) -> list[Any]:
+        row = [b"id", 2, b"leaving", 1, b"successor", successor]
+        return [b"version", version, b"nodes", [[b"id", 1, b"leaving", 0, b"successor", None], row]]
+
+    node = Node(LATE, answers(4), LATE, answers(5, 8))
+    with pytest.raises(UserError, match="by now node 5 is to take the place of node 2"):
+        take_out(cast(NodeClient, node), nobody, 2, "REPLACE", "2", "4", successor=4)
+    with pytest.raises(UserError, match="by now no other node is to take the place of node 2"):
+        take_out(cast(NodeClient, Node(LATE, answers(None))), nobody, 2, "REPLACE", "2", "4", successor=4)
+
+
+@pytest.mark.parametrize(
+    ("words", "then"),
+    [(("REMOVE", "2"), "REMOVE 2"), (("REPLACE", "2", "4"), "REPLACE 2 4"), (("LEAVE",), "REMOVE 2")],
+)
+def test_when_the_node_that_was_asked_dies_another_is_asked_whether_it_is_done(
+    words: tuple[str, ...], then: str
+) -> None:
+    """Whoever were told so by mistake would delete the data of a node that still counts."""
+    dead = UserError("redraft: a:1 has closed the connection", exit_code=NO_ANSWER)
+    here, gone = ([b"version", 8, b"nodes", [[b"id", each, b"leaving", 0]]] for each in (2, 1))
+    other = Node(here, b"OK")
+    take_out(cast(NodeClient, Node(LATE, [b"version", 7], dead)), lambda: cast(NodeClient, other), 2, *words)
+    assert other.asked == ["TABLE", then]
+    take_out(cast(NodeClient, Node(dead)), lambda: cast(NodeClient, Node(gone)), 2, *words)
+    alone = cast(NodeClient, Node(LATE, [b"version", 7], dead))
+    with pytest.raises(UserError, match="may still be a member" if words == ("LEAVE",) else "no node answers"):
+        take_out(alone, nobody, 2, *words)
+
+
+def test_a_node_that_became_a_voter_by_a_lost_node_was_promoted() -> None:
+    dead = UserError("redraft: a:1 has closed the connection", exit_code=NO_ANSWER)
+    already = RefusedError("redraft: ERR node 4 is a voter already")
+
+    def cluster(*answers: Any) -> AnyNode:
+        nodes = iter([Node(answer) for answer in answers])
+        return AnyNode(cast(Reacher, lambda: next(nodes)))
+
+    assert promote(cluster(dead, already), 4) == {"promoted": 4}
+    with pytest.raises(RefusedError, match="is a voter already"):
+        promote(cluster(already), 4)
+    with pytest.raises(UserError, match="has closed the connection"):
+        promote(cluster(dead, dead, dead), 4)

@@ -1,0 +1,310 @@
+"""`redraft move`, `moves`, `cancel` and `rebalance`, as the nodes' answers make them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from typing import Any, cast
+
+import pytest
+
+from redraft.cli.commands import cluster as command_line
+from redraft.cli.commands import slots as slots_module
+from redraft.cli.commands.slots import cancel, ended_in_words, for_people, in_a_line, move, rebalance_slots, size
+from redraft.cli.common import slot_weights
+from redraft.cli.common.client import NO_ANSWER, Asked, NodeClient, RefusedError
+from redraft.cluster.slot_moves import HAVE_BEGUN, IS_DIVIDED
+from redraft.errors import UserError
+
+HALVES = {1: [b"0-8191"], 2: [b"8192-16383"]}
+
+
+def row(number: int, state: str, *, percent: int = 0) -> dict[str, Any]:
+    """A move of 2 MB that has gone on for two seconds."""
+    return {
+        "id": number, "slots": "0-4095", "from": 1, "to": 2, "state": state, "percent": percent, "keys": 1000,
+        "bytes": 2_000_000, "pause-us": 7_100, "attempts": 1, "milliseconds": 2000,
+        "problem": "",
+    }  # fmt: skip
+
+
+def flat(words: dict[str, Any]) -> list[Any]:
+    """A map as RESP2 sends it."""
+    return [part.encode() if isinstance(part, str) else part for pair in words.items() for part in pair]
+
+
+class Cluster:
+    """One that goes through states: in each, the moves that its table has, and what the shards' leaders tell."""
+
+    def __init__(self, *states: tuple[list[int], list[dict[str, Any]] | UserError], slots: Any = None) -> None:
+        self.states = list(states)
+        self.once_asked = self.states[:0]
+        """The states that follow a command which changes something, if they are others."""
+        self.slots = slots or HALVES
+        self.refusals: dict[str, RefusedError] = {}
+        self.asked: list[str] = []
+        self.keys: dict[int, int] = {}
+        self.sizes: dict[int, int] = {}
+        self.spent_us: dict[str, list[dict[int, int]]] = {}
+        """For the address of each node, the time that it has spent by slot at each look; none if it does not count."""
+
+    @contextmanager
+    def reach(self, address: str) -> Iterator[Asked]:
+        def answer(*words: str) -> Any:
+            assert words == ("CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "16383")
+            if not self.spent_us[address]:
+                return [[0, flat({"key-count": 0})]]
+            return [[slot, flat({"cpu-usec": spent})] for slot, spent in self.spent_us[address].pop(0).items()]
+
+        yield cast(Asked, answer)
+
+    def __call__(self, *words: str) -> Any:
+        assert words[0] == "REDRAFT"
+        if words[1] == "TABLE":
+            shards = [flat({"id": group, "slots": slots}) for group, slots in self.slots.items()]
+            nodes = [flat({"address": address}) for address in self.spent_us]
+            return flat({"nodes": nodes, "shards": shards, "moves": self.states[0][0], "last-move": 2})
+        if words[1] == "MOVES":
+            found = self.states.pop(0)[1] if len(self.states) > 1 else self.states[0][1]
+            if isinstance(found, UserError):
+                raise found
+            return [flat(each) for each in found]
+        if words[1] in ("SLOT-KEYS", "SLOT-BYTES"):
+            told = self.keys if words[1] == "SLOT-KEYS" else self.sizes
+            first, last = map(int, words[2:])
+            return [part for pair in told.items() if first <= pair[0] <= last for part in pair]
+        self.asked.append(" ".join(words[1:]))
+        if words[1] in self.refusals:
+            raise self.refusals[words[1]]
+        self.states = self.once_asked or self.states
+        return self.states[0][0]
+
+
+@pytest.fixture(autouse=True)
+def _at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(slots_module, "LOOK_SECONDS", 0)
+    monkeypatch.setattr(slot_weights, "LOAD_SECONDS", 0)
+
+
+def test_a_move_is_waited_for_also_while_its_leader_has_not_heard_of_it_or_is_gone() -> None:
+    down = RefusedError("redraft: CLUSTERDOWN no leader was found in time")
+    cluster = Cluster(
+        ([3], []), ([3], [row(3, "copies")]), ([3], down), ([3], [row(3, "done")]), ([], [row(3, "done")])
+    )
+    assert move(cast(NodeClient, cluster), "0-4095", 2, waits=True) == [row(3, "done")]
+    assert cluster.asked == ["MOVE 0-4095 2"]
+
+
+def test_who_loses_the_node_that_was_asked_is_told_that_the_move_goes_on() -> None:
+    lost = UserError("redraft: a:1 has closed the connection", exit_code=NO_ANSWER)
+    cluster = Cluster(([3], [row(3, "copies")]), ([3], lost))
+    with pytest.raises(UserError, match="a:1 has closed the connection; move 3 goes on: redraft moves tells how far"):
+        move(cast(NodeClient, cluster), "0-4095", 2, waits=True)
+
+
+def test_who_does_not_wait_is_told_the_moves() -> None:
+    cluster = Cluster(([3], [row(2, "done"), row(3, "copies")]))
+    assert move(cast(NodeClient, cluster), "0-4095", 2, waits=False) == [row(3, "copies")]
+
+
+def test_who_does_not_wait_is_told_a_move_that_its_leader_hears_of_late() -> None:
+    cluster = Cluster(([3], []), ([3], [row(3, "waits")]))
+    assert move(cast(NodeClient, cluster), "0-4095", 2, waits=False) == [row(3, "waits")]
+
+
+def test_slots_that_are_the_shards_already_are_no_move() -> None:
+    assert move(cast(NodeClient, Cluster(([], []))), "0-4095", 1, waits=True) == []
+
+
+def test_a_move_that_another_cancels_is_an_error() -> None:
+    cluster = Cluster(([3], [row(3, "copies")]), ([], [row(3, "cancelled")]))
+    with pytest.raises(UserError, match="move 3 was cancelled: the slots 0-4095 are where they were"):
+        move(cast(NodeClient, cluster), "0-4095", 2, waits=True)
+
+
+def test_a_cancel_says_whether_it_came_in_time_also_when_asked_again() -> None:
+    cluster = Cluster(([3], [row(3, "is cancelled")]), ([], [row(3, "cancelled")]))
+    assert cancel(cast(NodeClient, cluster), [3]) == [row(3, "cancelled")]
+    cluster.refusals["CANCEL"] = RefusedError("redraft: ERR move 3 is over")
+    assert cancel(cast(NodeClient, cluster), [3]) == [row(3, "cancelled")]
+    cluster.states = [([], [row(3, "done")])]
+    with pytest.raises(UserError, match=r"it is too late for move 3: shard 2 has the slots 0-4095$"):
+        cancel(cast(NodeClient, cluster), [3])
+    cluster.states = [([], [])]
+    with pytest.raises(UserError, match="move 3 is over, and nobody knows how"):
+        cancel(cast(NodeClient, cluster), [3])
+
+
+@pytest.mark.parametrize("words", [["3", "5", "4", "3"], ["--all"]])
+def test_several_moves_are_cancelled_the_last_first_so_that_none_of_them_gets_its_turn(
+    words: list[str], monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    cluster = Cluster(([3, 4, 5], [row(2, "done"), row(3, "copies"), row(4, "waits"), row(5, "waits")]))
+    cluster.once_asked = [([], [row(2, "done"), *(row(number, "cancelled") for number in (3, 4, 5))])]
+    monkeypatch.setattr(command_line, "AnyNode", lambda _: nullcontext(cluster))
+    assert command_line.run("cancel", words) == 0
+    assert cluster.asked == ["CANCEL 5", "CANCEL 4", "CANCEL 3"]
+    told = [f"move {number} was cancelled: the slots 0-4095 are where they were" for number in (3, 4, 5)]
+    assert capsys.readouterr().out.splitlines() == told
+    assert command_line.run("cancel", ["--all"]) == 0
+    assert capsys.readouterr().out == "no slots are on their way\n"
+
+
+@pytest.mark.parametrize("words", [[], ["3", "--all"]])
+def test_a_cancel_is_of_some_moves_or_of_all(words: list[str]) -> None:
+    with pytest.raises(UserError, match="name the moves, or say --all"):
+        command_line.run("cancel", words)
+
+
+def test_the_owner_of_the_slots_tells_what_became_of_a_cancelled_move_that_the_cluster_has_forgotten() -> None:
+    """The cluster remembers only its last moves."""
+    cluster = Cluster(([3, 4], [row(3, "copies") | {"slots": "9000"}, row(4, "waits")]))
+    cluster.once_asked = [([], [])]
+    with pytest.raises(UserError) as raised:
+        cancel(cast(NodeClient, cluster), [3, 4])
+    assert str(raised.value).splitlines() == [
+        "redraft: it is too late for move 3: shard 2 has the slots 9000",
+        "redraft: move 4 was cancelled: the slots 0-4095 are where they were",
+    ]
+
+
+def test_a_split_that_is_made_already_is_no_error() -> None:
+    cluster = Cluster(([], []))
+    cluster.refusals["SPLIT"] = RefusedError(f"redraft: ERR shard 1 {IS_DIVIDED}")
+    assert slots_module.split(cast(NodeClient, cluster), 1, "INTO", "2") == []
+
+
+def test_a_split_does_not_take_the_move_of_another_for_its_own() -> None:
+    cluster = Cluster(([], [row(3, "done")]))
+    cluster.refusals["SPLIT"] = RefusedError(f"redraft: ERR {HAVE_BEGUN}")
+    with pytest.raises(RefusedError, match=HAVE_BEGUN):
+        slots_module.split(cast(NodeClient, cluster), 1, "INTO", "2")
+    assert cluster.asked == ["SPLIT 1 INTO 2 AFTER 2"] * 2
+
+
+def test_a_rebalance_tells_what_it_moves_and_moves_it(capsys: pytest.CaptureFixture[str]) -> None:
+    cluster = Cluster(([], []))
+    cluster.once_asked = [([1], []), ([], [row(1, "done")])]
+    cluster.keys = dict.fromkeys(range(8192), 4)
+    planned = [{"slots": "4096-8191", "from": 1, "to": 2, "keys": 4 * 4096}]
+    assert rebalance_slots(cast(NodeClient, cluster), "keys", cluster.reach, dry_run=True) == planned
+    assert cluster.asked == []
+    assert capsys.readouterr() == ("", ""), "the plan is the answer"
+    assert rebalance_slots(cast(NodeClient, cluster), "keys", cluster.reach, dry_run=False) == planned
+    assert capsys.readouterr().err.startswith("slots 4096-8191: from shard 1 to 2, 16384 keys\n")
+    assert cluster.asked == ["MOVE 4096-8191 2"]
+    assert len(cluster.states) == 1, "the move was waited for"
+    assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=False) == []
+
+
+def test_shards_with_as_many_keys_are_evened_out_by_what_these_take() -> None:
+    cluster = Cluster(([], []))
+    cluster.keys = dict.fromkeys(range(16384), 2)
+    cluster.sizes = {slot: 3000 if slot < 8192 else 1000 for slot in range(16384)}
+    assert rebalance_slots(cast(NodeClient, cluster), "keys", cluster.reach, dry_run=True) == []
+    planned = [{"slots": "5461-8191", "from": 1, "to": 2, "keys": 2 * 2731}]
+    assert rebalance_slots(cast(NodeClient, cluster), "bytes", cluster.reach, dry_run=True) == planned
+
+
+def test_load_is_what_all_nodes_spend_now_and_not_what_they_have_spent_before() -> None:
+    cluster = Cluster(([], []))
+    long_ago = dict.fromkeys(range(8192, 16384), 10**6)
+    cluster.spent_us = {
+        "a:1": [long_ago, long_ago | dict.fromkeys(range(100), 1000)],
+        "b:1": [{}, dict.fromkeys(range(100, 200), 1000)],
+    }
+    (step,) = rebalance_slots(cast(NodeClient, cluster), "load", cluster.reach, dry_run=True)
+    assert (step["slots"], step["to"]) == ("100-199", 2)
+
+
+def test_nothing_is_moved_by_a_load_that_is_too_small_or_not_counted() -> None:
+    cluster = Cluster(([], []))
+    cluster.spent_us = {"a:1": [{}, dict.fromkeys(range(100), 10)]}
+    with pytest.raises(UserError, match="too little to go by"):
+        rebalance_slots(cast(NodeClient, cluster), "load", cluster.reach, dry_run=False)
+    with pytest.raises(UserError, match=r"a:1 does not count .* cluster-slot-stats-enabled yes"):
+        rebalance_slots(cast(NodeClient, cluster), "load", cluster.reach, dry_run=False)
+    assert cluster.asked == []
+
+
+def test_where_nothing_is_to_be_moved_no_leader_is_waited_for() -> None:
+    cluster = Cluster(([], RefusedError("redraft: ERR there is none")), slots={1: [b"0-16383"]})
+    assert rebalance_slots(cast(NodeClient, cluster), "keys", cluster.reach, dry_run=True) == []
+
+
+def test_what_is_on_its_way_is_planned_as_if_it_were_there() -> None:
+    cluster = Cluster(([1], [row(1, "copies")]), slots={1: [b"0-12287"], 2: [b"12288-16383"]})
+    assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=True) == []
+
+
+def test_a_shard_that_a_split_gives_its_first_slots_is_planned_with() -> None:
+    cluster = Cluster(([1], [row(1, "copies")]), slots={1: [b"0-8191"], 2: [], 3: [b"8192-12287"], 4: [b"12288-16383"]})
+    assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=True) == []
+
+
+def test_a_shard_that_is_being_merged_into_another_is_given_nothing() -> None:
+    slots = {1: [b"0-4095"], 2: [b"4096-8191"], 3: [b"8192-16383"]}
+    cluster = Cluster(([1], [row(1, "copies")]), slots=slots)
+    assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=True) == []
+
+
+def test_the_slots_of_a_cancelled_move_are_planned_with_where_they_are() -> None:
+    cluster = Cluster(([1], [row(1, "is cancelled")]))
+    assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=True) == []
+
+
+def test_a_rebalance_that_is_said_again_ends_when_the_moves_of_the_first_have() -> None:
+    copies = ([1], [row(1, "copies")])
+    cluster = Cluster(copies, copies, copies, ([], [row(1, "done")]))
+    assert rebalance_slots(cast(NodeClient, cluster), "slots", cluster.reach, dry_run=False) == []
+    assert (len(cluster.states), cluster.asked) == (1, [])
+
+
+def test_moves_are_told_to_people() -> None:
+    half = row(3, "copies", percent=50) | {"gap": 17}
+    assert in_a_line(half) == "move 3 [##########..........] 50 %, 2.0 MB, 1.0 MB/s, about 2 s left"
+    assert for_people([half])[0] == {
+        "id": 3, "slots": "0-4095", "from": 1, "to": 2, "state": "copies", "done": "50 %", "keys": 1000,
+        "size": "2.0 MB", "rate": "1.0 MB/s", "gap": 17, "left": "2 s", "pause": "7.1 ms", "attempts": 1,
+        "problem": "",
+    }  # fmt: skip
+    assert for_people([half], with_bars=True)[0]["done"] == "[##########..........] 50 %"
+    stuck = row(3, "is stuck", percent=50) | {"problem": "there is no memory"}
+    assert in_a_line(stuck) == "move 3 [##########..........] is stuck: there is no memory"
+    assert ended_in_words(row(3, "done")) == (
+        "slots 0-4095: from shard 1 to 2, 1000 keys, 2.0 MB in 2.0 s; commands for them waited 7.1 ms"
+    )
+    assert [size(999), size(2_340), size(5_000_000_000)] == ["999 B", "2.3 kB", "5.0 GB"]
+
+
+def test_a_split_is_not_both_at_a_slot_and_into_halves() -> None:
+    with pytest.raises(UserError, match="not allowed with"):
+        command_line.run("split", ["1", "--at", "3000", "--into", "2", "-a", "127.0.0.1:1"])
+
+
+def test_ctrl_c_names_only_the_moves_that_are_not_over(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def interrupt(_: float) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("redraft.cli.commands.slots.time.sleep", interrupt)
+    cluster = Cluster(([4, 5, 6], [row(3, "done"), row(4, "copies"), row(5, "waits"), row(6, "waits")]))
+    with pytest.raises(KeyboardInterrupt):
+        slots_module.wait(cast(NodeClient, cluster), [3, 4, 5, 6])
+    assert capsys.readouterr().err == "redraft: moves 4-6 go on; redraft cancel MOVE... or --all ends moves\n"
+
+
+def test_who_asks_for_moves_where_there_were_none_is_told_so(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(command_line, "_change", lambda *_: [])
+    monkeypatch.setattr(command_line, "AnyNode", nullcontext)
+    assert command_line.run("moves", ["-a", "127.0.0.1:1"]) == 0
+    assert capsys.readouterr().out == "no slots have moved\n"
+
+
+def test_a_cancelled_move_is_an_error_even_if_the_cluster_has_forgotten_it() -> None:
+    cluster = Cluster(([3], [row(3, "copies")]), ([], []))
+    with pytest.raises(UserError, match="move 3 was cancelled"):
+        move(cast(NodeClient, cluster), "0-4095", 2, waits=True)

@@ -1,0 +1,218 @@
+"""Which node a command of the command line talks to, and with which password."""
+
+from __future__ import annotations
+
+import getpass
+import socket
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from redraft.cli.common.client import PASSWORD_VARIABLE, NodeClient, Reacher, Tls, add_node_options, tls_of
+from redraft.cli.common.parser import Parser
+from redraft.errors import UserError
+from support.processes import Server, free_port
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
+    """A node with a password."""
+    server = Server(tmp_path_factory.mktemp("node"), "--requirepass", "s3cret").wait_ready()
+    yield server
+    server.kill()
+
+
+@pytest.mark.parametrize("url", ["redis://:s3cret@{}", "REDIS://default:s3%63ret@{}/0", "redis://s3cret@{}/"])
+def test_a_url_gives_address_and_password(server: Server, redraft: Callable[..., Any], url: str) -> None:
+    for words in (("health",), ("members",), ("top",), ("moves",), ("changes", "1")):
+        done = redraft(*words, "-a", url.format(f"127.0.0.1:{server.port}"))
+        assert (done.status, done.err) == (0, "")
+
+
+def test_rediss_turns_tls_on_and_the_password_flag_wins() -> None:
+    parser = Parser(examples=())
+    add_node_options(parser)
+    for words in (["-a", "rediss://:url@db1", "--password", "flag"], ["--password", "flag", "-a", "rediss://:url@db1"]):
+        options = parser.parse_args(words)
+        assert (options.node_address, options.password, tls_of(parser, options)) == ("db1:6379", "flag", Tls())
+
+
+@pytest.mark.parametrize(
+    ("line", "cause"),
+    [
+        ("status -a redis://:hunter2@{}", "WRONGPASS"),
+        ("status -a redis://:hunter2@{}/3", "cannot select a database"),
+        ("status -a redis://app:hunter2@{}", "only the user 'default'"),
+        ("status -a redis://:hunter2@{0},rediss://{0}", "same scheme and password"),
+        ("status -a redis://:hunter2@{0},redis://:other@{0}", "same scheme and password"),
+        ("restore --from backups --into redis://:hunter2@{}/3", "cannot select a database"),
+        ("server --check-config --initial-cluster 1=redis://:hunter2,x@{}", "is not ID=HOST:PORT"),
+        ("status -u redis://:hunter2@{}", "unrecognized arguments: -u redis://***@127"),
+        ("status --pasword hunter2", "unrecognized arguments: --pasword ***"),
+        ("promote redis://:hunter2@{}", "invalid int value"),
+        ("promote --auth hunter2", "invalid int value"),
+        ("--password=hunter2 status", "--password=***"),
+        ("log dump redis://:hunter2@{}", "redis://***@127"),
+        ("server --check-config --join redis://:hunter2@{}", "is not HOST:PORT"),
+    ],
+)
+def test_an_error_names_its_cause_but_no_password(
+    server: Server, redraft: Callable[..., Any], line: str, cause: str
+) -> None:
+    done = redraft(*line.format(f"127.0.0.1:{server.port}").split())
+    assert done.status != 0
+    assert cause in done.err
+    assert "hunter2" not in done.out + done.err
+
+
+def test_of_several_addresses_the_dead_are_named_and_the_next_is_asked(
+    server: Server, redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv(PASSWORD_VARIABLE, "s3cret")
+    dead = f"127.0.0.1:{free_port()}"
+    for words in (("members",), ("status",), ("table",), ("health",), ("export", "--rdb", f"{tmp_path}/dump.rdb")):
+        done = redraft(*words, "-a", f"{dead},127.0.0.1:{server.port}", "--json")
+        assert done.status == 0, done.err
+        assert done.err == f"redraft: no node answers at {dead}: Connection refused\n"
+        assert len(done.records) == 1
+    done = redraft("members", "-a", f"{dead},{dead}")
+    assert (done.status, done.out, done.err.count("no node answers")) == (3, "", 2)
+    done = redraft("health", "-a", f"{dead}")
+    assert (done.status, done.out) == (2, f"no leader: no node answers at {dead}: Connection refused\n")
+
+
+def test_who_connects_again_finds_the_cluster_when_the_nodes_that_were_named_are_gone(server: Server) -> None:
+    reach = Reacher(f"127.0.0.1:{server.port}", "s3cret", None)
+    reach().close()
+    reach.addresses = f"127.0.0.1:{free_port()}"
+    with reach() as node:
+        assert node("PING") == b"PONG"
+
+
+def test_a_node_that_is_gone_is_named_once(tmp_path: Path) -> None:
+    """It is one of those that a person has named, and one of its cluster."""
+    server = Server(tmp_path / "node").wait_ready()
+    reach = Reacher(f"127.0.0.1:{server.port}", "", None)
+    reach().close()
+    server.kill()
+    with pytest.raises(UserError) as raised:
+        reach()
+    assert str(raised.value).count("no node answers at") == 1
+
+
+def test_the_password_comes_from_the_environment_or_is_asked_for(
+    server: Server, redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delenv(PASSWORD_VARIABLE, raising=False)
+    where = ("health", "-a", f"127.0.0.1:{server.port}")
+    done = redraft(*where)
+    assert done.status == 4
+    assert f"NOAUTH Authentication required. Set {PASSWORD_VARIABLE}, or say --password" in done.err
+    well = (0, "well: node 1 leads, it is alone\n", "")
+    assert redraft(*where, "--password", "s3cret") == well
+    monkeypatch.setenv(PASSWORD_VARIABLE, "s3cret")
+    assert redraft(*where) == well
+    monkeypatch.delenv(PASSWORD_VARIABLE)
+    monkeypatch.setattr(sys.stdin, "isatty", lambda: True, raising=False)
+    monkeypatch.setattr(getpass, "getpass", lambda prompt: "s3cret")
+    assert redraft(*where) == well
+    monkeypatch.setattr(getpass, "getpass", Mock(side_effect=EOFError))  # Ctrl-D
+    assert redraft(*where) == done
+
+
+def test_a_password_that_a_node_does_not_want_is_no_hindrance(
+    redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv(PASSWORD_VARIABLE, "of another cluster")
+    server = Server(tmp_path / "open").wait_ready()
+    try:
+        assert redraft("health", "-a", f"127.0.0.1:{server.port}").status == 0
+    finally:
+        server.kill()
+
+
+def test_who_comes_to_a_port_for_tls_without_it_is_told_how() -> None:
+    """Whoever speaks TLS there hangs up."""
+    with socket.create_server(("127.0.0.1", 0)) as there:
+        node = NodeClient(f"127.0.0.1:{there.getsockname()[1]}")
+        there.accept()[0].close()
+        with pytest.raises(UserError, match="has closed the connection; if that is a tls-port, say --tls"):
+            node("PING")
+
+
+class Dying:
+    """A node that dies as soon as it has passed on a command, before it can answer."""
+
+    def __init__(self, server: Server, word: bytes) -> None:
+        self._server, self._word = server, word
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
+        self._thread = threading.Thread(target=self._run)
+        self._thread.start()
+
+    def _run(self) -> None:
+        with self._listener:
+            client, _ = self._listener.accept()
+        with client, socket.create_connection(("127.0.0.1", self._server.port)) as node:
+            while data := client.recv(1 << 16):
+                node.sendall(data)
+                answer = node.recv(1 << 16)
+                if self._word in data:
+                    return
+                client.sendall(answer)
+
+    def wait_dead(self) -> None:
+        self._thread.join()
+
+
+HALVES = [["0-8191"], ["8192-16383"]]
+"""The slots of two shards."""
+
+
+@pytest.mark.parametrize(
+    ("words", "slots"),
+    [
+        (("replicas", "1", "1"), HALVES),
+        (("move", "0-99", "2"), [["100-8191"], ["0-99", "8192-16383"]]),
+        (("split", "1"), [["0-4095"], ["8192-16383"], ["4096-8191"]]),
+        (("split", "1", "--again"), [["0-4095"], ["8192-16383"], ["4096-8191"]]),
+        (("split", "1", "--at", "99"), [["0-98"], ["8192-16383"], ["99-8191"]]),
+        (("merge", "1", "2"), [["0-16383"], []]),
+        (("rebalance",), HALVES),
+        (("balance-leaders",), HALVES),
+        (("moves",), HALVES),
+    ],
+)
+def test_when_the_node_that_was_asked_dies_the_next_one_is_asked(
+    redraft: Callable[..., Any], tmp_path: Path, words: tuple[str, ...], slots: list[list[str]]
+) -> None:
+    """What was asked for is done, and done once."""
+    server = Server(tmp_path / "node", "--bootstrap", "--initial-shards", "2").wait_ready()
+    address = f"127.0.0.1:{server.port}"
+    dying = Dying(server, b"\r\n%s\r\n" % words[0].upper().encode())
+    try:
+        done = redraft(*words, "-a", f"{dying.address},{address}")
+        dying.wait_dead()
+        assert (done.status, f"{dying.address} has closed the connection" in done.err) == (0, True), done.err
+        (table,) = redraft("table", "-a", address, "--json").records
+        assert [shard["slots"] for shard in table["shards"]] == slots
+    finally:
+        server.kill()
+
+
+@pytest.mark.parametrize("secret", ["hunter2", "hunter2,x", "hunter2:12", "hunter2:x", "x/hunter2", "x@hunter2"])
+@pytest.mark.parametrize("failure", [socket.gaierror(), UnicodeError()])
+def test_a_password_given_to_the_address_flag_is_not_echoed(
+    redraft: Callable[..., Any], monkeypatch: pytest.MonkeyPatch, secret: str, failure: Exception
+) -> None:
+    monkeypatch.setattr(socket, "getaddrinfo", Mock(side_effect=failure))
+    for line in ("status", "health", "health --json", "changes", "top", "check perf"):
+        done = redraft(*line.split(), "-a", secret)
+        assert done.status != 0
+        assert PASSWORD_VARIABLE in done.out + done.err
+        assert "hunter2" not in done.out + done.err

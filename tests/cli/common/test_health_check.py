@@ -1,0 +1,239 @@
+"""What `redraft health` and `redraft status` make of what the nodes say, one fault at a time."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from redraft.cli.common.client import NO_ANSWER, NodeClient, RefusedError
+from redraft.cli.common.health_check import survey, survey_here
+from redraft.errors import UserError
+
+ADDRESSES = {1: "10.0.0.1:6379", 2: "10.0.0.2:6379", 3: "10.0.0.3:6379"}
+
+
+class Cluster:
+    """Three nodes as they answer, the first of which leads; a test makes one of them say something else."""
+
+    def __init__(self) -> None:
+        self.leads = True
+        self.says: dict[int, dict[str, Any]] = {
+            node: {
+                "cluster-id": "c", "node-id": node, "leader-id": 1, "term": 2, "commit-index": 7, "applied-index": 7,
+                "last-index": 7, "version": "0.1.0", "clock-offset-ms": 3, "forgotten": "", "disk-free-percent": 50,
+            }
+            for node in ADDRESSES
+        }  # fmt: skip
+        self.shards = {1: 1}
+        """Who leads each shard."""
+        self.held_elsewhere: set[int] = set()
+        """The shards of which these nodes have nothing; all others are on each of them."""
+        self.lacks: dict[tuple[int, int], int] = {}
+        """How many entries a node lacks of a shard."""
+        self.has_just_started: set[int] = set()
+        """The nodes that have not heard of a leader yet."""
+        self.first_release: set[int] = set()
+        """The nodes that lack REDRAFT VIEW and SHARDS."""
+        self.silent: dict[int, UserError] = {}
+        self.members: dict[int, dict[str, Any]] = {
+            node: {
+                "id": node, "address": address, "role": "leader" if node == 1 else "voter", "match-index": 7, "lag": 0,
+                "state": "replicate", "reachable": 1, "snapshot": "", "forgetful": 0,
+            }
+            for node, address in ADDRESSES.items()
+        }  # fmt: skip
+
+    def node(self, number: int) -> Any:
+        if number in self.silent:
+            raise self.silent[number]
+        return _Node(self, number)
+
+    def look(self) -> tuple[str, list[str]]:
+        by_address = {address: node for node, address in ADDRESSES.items()}
+        found = survey(self.node(1), lambda address: self.node(by_address[address]))
+        assert [row["id"] for row in found.nodes] == [1, 2, 3]
+        assert "\n" not in found.in_a_line()
+        return found.state, found.wrong
+
+
+class _Node(NodeClient):
+    def __init__(self, cluster: Cluster, number: int) -> None:
+        self._cluster, self._number = cluster, number
+
+    def __call__(self, *words: str) -> Any:
+        if words == ("REDRAFT", "STATUS"):
+            said = self._cluster.says[self._number]
+            return _flat(said if self._cluster.leads else {**said, "leader-id": 0})
+        if self._number in self._cluster.first_release:
+            return self._as_first_release(words[1])
+        if words == ("REDRAFT", "SHARDS"):
+            leaders = self._cluster.shards.items()
+            elsewhere = self._cluster.held_elsewhere
+            found = {shard: None if shard in elsewhere else 5000 for shard in self._cluster.shards}
+            found = {
+                shard: applied and applied - self._cluster.lacks.get((self._number, shard), 0)
+                for shard, applied in found.items()
+            }
+            return [
+                [
+                    b"id", shard, b"leader-id", leader, b"replicas", [*ADDRESSES], b"commit-index", found[shard] or 0,
+                    b"applied-index", found[shard],
+                ]
+                for shard, leader in leaders
+            ]  # fmt: skip
+        assert words == ("REDRAFT", "VIEW")
+        knows_leader = self._cluster.leads and self._number not in self._cluster.has_just_started
+        hides = {} if knows_leader else {"role": "voter", "lag": None}
+        return [_flat({**member, **hides}) for member in self._cluster.members.values()]
+
+    def _as_first_release(self, subcommand: str) -> Any:
+        if subcommand == "TABLE":
+            return [b"nodes", [_flat({"id": node, "address": at}) for node, at in ADDRESSES.items()], b"shards", []]
+        if subcommand == "MEMBERS":
+            assert (self._number, self._cluster.leads) == (1, True), "a follower would forward it, and might block"
+            return [_flat(member)[:-2] for member in self._cluster.members.values()]
+        raise RefusedError(f"redraft: ERR unknown subcommand '{subcommand}'. Try REDRAFT HELP.")
+
+    def close(self) -> None:
+        pass
+
+
+def _flat(fields: dict[str, Any]) -> list[Any]:
+    return [
+        each if isinstance(each, int) or each is None else str(each).encode()
+        for pair in fields.items()
+        for each in pair
+    ]
+
+
+@pytest.fixture
+def cluster() -> Cluster:
+    return Cluster()
+
+
+def test_all_is_well(cluster: Cluster) -> None:
+    assert cluster.look() == ("well", [])
+
+
+@pytest.mark.parametrize(
+    ("says", "member", "wrong"),
+    [
+        ({"clock-offset-ms": -1500}, {}, "the clock of node 2 at 10.0.0.2:6379 is 1500 ms behind"),
+        ({"disk-free-percent": 9}, {}, "the disk of node 2 at 10.0.0.2:6379 is nearly full: 9 % are free"),
+        ({}, {"lag": 1001}, "node 2 at 10.0.0.2:6379 is behind by 1001 entries"),
+        ({}, {"snapshot": "5/9"}, "node 2 at 10.0.0.2:6379 is behind: it is being sent a snapshot (5/9 bytes)"),
+        ({}, {"forgetful": 1}, "node 2 at 10.0.0.2:6379 has forgotten something (it is catching up)"),
+        ({"forgotten": "all"}, {"lag": 5000}, "node 2 at 10.0.0.2:6379 has forgotten something (all)"),
+        ({}, {"reachable": 0}, "node 2 at 10.0.0.2:6379 answers, but its leader does not hear it"),
+        ({"archive-trouble": "no space"}, {}, "node 2 at 10.0.0.2:6379 cannot archive the log: no space"),
+        (
+            {"archive-status": "standby"}, {},
+            "the log is not archived: who leads the config group has no archive-log; set it on all nodes",
+        ),
+        ({"cluster-id": "d"}, {}, "node 2 at 10.0.0.2:6379 is not there: what answers is of another cluster"),
+        ({"node-id": 9}, {}, "node 2 at 10.0.0.2:6379 is not there: what answers is node 9"),
+    ],
+)  # fmt: skip
+def test_one_thing_is_wrong(cluster: Cluster, says: dict[str, Any], member: dict[str, Any], wrong: str) -> None:
+    cluster.says[2] |= says
+    cluster.members[2] |= member
+    assert cluster.look() == ("degraded", [wrong])
+
+
+def test_one_node_is_looked_at_alone(cluster: Cluster) -> None:
+    cluster.silent[1] = UserError("redraft: 10.0.0.2:6379 does not answer: timed out", exit_code=NO_ANSWER)
+    found = survey_here(cluster.node(2))
+    assert (found.state, found.wrong, found.in_a_line()) == ("well", [], "well: node 2 answers")
+    cluster.says[2]["disk-free-percent"] = 1
+    assert survey_here(cluster.node(2)).in_a_line() == (
+        "degraded: the disk of node 2 at 10.0.0.2:6379 is nearly full: 1 % are free"
+    )
+
+
+def test_a_node_does_not_answer(cluster: Cluster) -> None:
+    cluster.silent[3] = UserError("redraft: no node answers at 10.0.0.3:6379: Connection refused", NO_ANSWER)
+    assert cluster.look() == ("degraded", ["node 3 at 10.0.0.3:6379 does not answer (Connection refused)"])
+
+
+def test_a_node_with_another_password_is_not_called_dead(cluster: Cluster) -> None:
+    cluster.silent[3] = RefusedError("redraft: WRONGPASS invalid password")
+    said = "node 3 at 10.0.0.3:6379 refuses to tell how it is (WRONGPASS invalid password)"
+    assert cluster.look() == ("degraded", [said])
+
+
+def test_nobody_leads(cluster: Cluster) -> None:
+    cluster.leads = False
+    state, wrong = cluster.look()
+    assert state == "no leader"
+    assert wrong[0].startswith("nobody leads, though a majority answers")
+    for node in (2, 3):
+        cluster.silent[node] = UserError("redraft: no node answers: timed out", NO_ANSWER)
+    state, wrong = cluster.look()
+    assert (state, wrong[0], len(wrong)) == ("no leader", "there is no majority: 1 of 3 voters answer", 3)
+
+
+def test_a_node_that_has_just_started_does_not_know_yet_who_leads(cluster: Cluster) -> None:
+    """A monitor that asks it is not to say that the cluster is down."""
+    cluster.members[1]["role"], cluster.members[2]["role"] = "voter", "leader"
+    cluster.has_just_started = {1}
+    assert cluster.look() == ("well", [])
+
+
+def test_a_node_is_behind_in_one_of_several_shards(cluster: Cluster) -> None:
+    """Who waits for *well* before the next restart waits until each shard has all its replicas again."""
+    cluster.shards = {1: 1, 2: 3, 3: 2}
+    cluster.lacks[2, 2] = 1001
+    assert cluster.look() == ("degraded", ["node 2 at 10.0.0.2:6379 is behind by 1001 entries"])
+
+
+def test_nobody_leads_one_of_several_shards(cluster: Cluster) -> None:
+    """Its keys are out of reach, however many others are not."""
+    cluster.shards = {1: 1, 2: 3, 3: 2}
+    assert cluster.look() == ("well", [])
+    cluster.silent[3] = RefusedError("redraft: WRONGPASS invalid password")
+    assert cluster.look()[0] == "degraded", "what it leads it does not tell"
+    cluster.silent[3] = UserError("redraft: no node answers: timed out", NO_ANSWER)
+    state, wrong = cluster.look()
+    assert (state, len(wrong)) == ("no leader", 2)
+    assert wrong[0].startswith("nobody leads shard 2, though a majority answers: an election is under way")
+    cluster.silent[2] = cluster.silent[3]
+    state, wrong = cluster.look()
+    assert (state, wrong[0]) == ("no leader", "nobody leads shards 2 3: no majority of its nodes answers")
+    del cluster.silent[2]
+    cluster.shards[3], cluster.held_elsewhere = 1, {2}
+    assert cluster.look()[1][0] == "nobody leads shard 2: no majority of its nodes answers"
+
+
+@pytest.mark.parametrize("older", [{1}, {2, 3}, {1, 2}, {1, 2, 3}])
+@pytest.mark.parametrize("asked", [1, 2])
+def test_nodes_of_the_first_release_count_like_any_other(older: set[int], asked: int) -> None:
+    cluster = Cluster()
+    cluster.first_release = older
+    by_address = {address: node for node, address in ADDRESSES.items()}
+    found = survey(cluster.node(asked), lambda address: cluster.node(by_address[address]))
+    assert found.in_a_line() == "well: node 1 leads, all 3 nodes answer"
+    assert survey_here(cluster.node(asked)).state == "well"
+    cluster.leads = False
+    cluster.silent = dict.fromkeys((2, 3), UserError("redraft: timed out", NO_ANSWER))
+    assert cluster.look()[1][0] == "there is no majority: 1 of 3 voters answer"
+
+
+def test_nodes_that_refuse_the_query_are_not_a_lost_majority() -> None:
+    cluster = Cluster()
+    cluster.leads = False
+    cluster.silent = dict.fromkeys((2, 3), RefusedError("redraft: WRONGPASS"))
+    assert cluster.look()[1][0] == "no leader was found, but some running nodes refused the query"
+
+
+def test_the_leader_of_another_cluster_is_not_the_leader() -> None:
+    cluster = Cluster()
+    cluster.members[1]["role"], cluster.members[2]["role"] = "voter", "leader"
+    cluster.says[2]["cluster-id"] = "another"
+    assert cluster.look()[0] == "no leader"
+
+
+def test_a_node_that_is_no_member_is_degraded() -> None:
+    cluster = Cluster()
+    del cluster.members[3]
+    assert survey_here(cluster.node(3)).in_a_line().startswith("degraded: node 3 is not a member")

@@ -1,0 +1,118 @@
+"""Which commands of a Redis are done by which shard, in what order, and which are not."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from redraft.cli.transfer.change_applier import Changing
+from redraft.cli.transfer.command_stream import Change
+from redraft.cli.transfer.selection import Selection
+
+
+class Shards:
+    """Two: keys that begin with `a` are the first one's."""
+
+    count = 2
+
+    def __init__(self, done: list[Any]) -> None:
+        self.done = done
+
+    def index_of(self, key: bytes) -> int:
+        return int(not key.startswith(b"a"))
+
+    def key_in(self, index: int, name: bytes) -> bytes:
+        return name
+
+    def connect(self, index: int) -> Any:
+        raise AssertionError("lanes are told what to do, and do nothing here")
+
+
+class Node:
+    """Who is asked to do what concerns all shards."""
+
+    def __init__(self, done: list[Any]) -> None:
+        self._done = done
+
+    def __call__(self, *words: str | bytes) -> int:
+        if words[0] != "SELECT":
+            self._done.append(words)
+        return 0
+
+    def __enter__(self) -> Node:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        pass
+
+
+@pytest.fixture
+def done(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
+    """What was done, in order."""
+    found: list[Any] = []
+    lanes: list[Any] = []
+
+    def add(lane: Any, commands: list[Any], place: bytes) -> None:
+        if lane not in lanes:
+            lanes.append(lane)
+        found.append([b" ".join([b"%d" % database, *argv]) for database, argv in commands])
+
+    monkeypatch.setattr("redraft.cli.transfer.replay_pipeline.ChangeLane.add", add)
+    return found
+
+
+def do(done: list[Any], selection: Selection, *lines: bytes) -> Changing:
+    """Have one change done, each command of which is a line that begins with its database."""
+    changing = Changing(lambda: Node(done), Shards(done), selection, print)  # type: ignore[arg-type]
+    changing.do(Change([(int(line[:1]), line[2:].split()) for line in lines], 0))
+    return changing
+
+
+def test_each_shard_does_its_part_and_what_concerns_all_comes_in_between(done: list[Any]) -> None:
+    lines = b"0 MSET a 1 b 2 aa 3", b"0 FLUSHALL", b"3 DEL a b", b"0 PUBLISH a b", b"0 SET b 1"
+    changing = do(done, Selection((), ()), *lines)
+    assert done == [
+        [b"0 SET a 1", b"0 SET aa 3"], [b"0 SET b 2"], (b"FLUSHALL",), [b"3 DEL a"], [b"3 DEL b", b"0 SET b 1"],
+    ]  # fmt: skip
+    assert (changing.undone, changing.split) == (0, 2)
+
+
+def test_what_two_shards_cannot_do_is_named(done: list[Any]) -> None:
+    changing = do(done, Selection((), ()), b"0 RENAME a aa", b"0 JSON.SET a . 1 2", b"0 SWAPDB 0 1")
+    assert done == [[b"0 RENAME a aa"]]
+    assert changing.errors == [
+        "\"JSON.SET\" \"a\" \".\" …: ERR unknown command 'JSON.SET', with args beginning with: 'a' '.' '1' '2' ",
+        '"SWAPDB" "0" "1": it concerns more than what is brought, or several shards at once',
+    ]
+
+
+def test_only_what_is_selected_is_done(done: list[Any]) -> None:
+    selection = Selection([(0, 0), (3, 5)], ["a*"])
+    changing = do(
+        done, selection, b"0 SET a 1", b"0 SET b 1", b"1 SET a 1", b"3 DEL a b", b"0 RENAME aa b", b"1 FLUSHDB"
+    )
+    assert done == [[b"0 SET a 1", b"5 DEL a"]]
+    assert changing.errors == ['"RENAME" "aa" "b": of its keys only some are brought']
+
+
+def test_databases_are_emptied_where_they_went(done: list[Any]) -> None:
+    do(done, Selection([(0, 0), (3, 5)], ()), b"3 FLUSHDB", b"1 FLUSHDB", b"1 FLUSHALL")
+    assert done == [(b"FLUSHDB",), (b"FLUSHDB",), (b"FLUSHDB",)]
+
+
+def test_a_key_goes_from_database_to_database_as_these_are_mapped(done: list[Any]) -> None:
+    lines = b"0 MOVE a 3", b"3 COPY a aa db 0 REPLACE", b"0 COPY a aa DB 1 REPLACE", b"1 MOVE a 0", b"1 MOVE a 2"
+    changing = do(done, Selection([(0, 4), (3, 5)], ()), *lines)
+    assert done == [[b"4 MOVE a 5", b"5 COPY a aa db 4 REPLACE"]]
+    assert [error.rpartition(": ")[2] for error in changing.errors] == ["of its databases only one is brought"] * 2
+
+
+def test_an_import_that_goes_on_sets_no_marker_back(done: list[Any], monkeypatch: pytest.MonkeyPatch) -> None:
+    """The second shard is ahead. If its marker named an earlier place, the next attempt would do changes twice."""
+    monkeypatch.setattr("redraft.cli.transfer.replay_pipeline.ChangeLane.note", lambda _, place: done.append(place))
+    changing = Changing(lambda: Node(done), Shards(done), Selection((), ()), print, done=[10, 30])  # type: ignore[arg-type]
+    changing.do(Change([(0, [b"FLUSHDB"]), (0, [b"INCR", b"a"]), (0, [b"INCR", b"b"])], 20), b"20")
+    assert done == [[b"0 INCR a"], b"20"], "the second shard would lose what it has done since FLUSHDB"
+    changing.note(b"30", 30)
+    assert done[2:] == [b"30", b"30"]

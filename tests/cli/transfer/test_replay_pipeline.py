@@ -1,0 +1,54 @@
+"""The road of changes to one shard: what is answered belongs to what was sent."""
+
+from __future__ import annotations
+
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from redraft.cli.common.client import RefusedError
+from redraft.cli.transfer.replay_pipeline import ChangeLane
+from redraft.resp.client import ErrorReply
+
+
+class Node:
+    """Answers as it is told to."""
+
+    def __init__(self, *replies: object) -> None:
+        self.replies = [*replies]
+        self.sent: list[bytes] = []
+
+    def __call__(self, *words: str | bytes) -> object:
+        return None  # there is no marker
+
+    def send(self, data: bytes) -> None:
+        self.sent.append(data)
+
+    def read(self) -> object:
+        return self.replies.pop(0)
+
+
+def test_a_batch_of_which_everything_is_refused_is_over() -> None:
+    refused = [b"OK", ErrorReply("ERR unknown command"), b"QUEUED", ErrorReply("EXECABORT")]
+    done = [b"OK", b"QUEUED", b"QUEUED", [1, b"OK"]]
+    node: Any = Node(*refused, *done)
+    errors: list[list[bytes]] = []
+    lane = ChangeLane(lambda: node, b"marker", lambda argv, _: errors.append(argv), print)
+    for argv in ([b"NEW", b"a"], [b"INCR", b"a"]):
+        lane.add([(0, argv)], b"")
+        lane.send()
+        lane.wait()
+    assert errors == [[b"NEW", b"a"]]
+    assert (len(node.sent), node.replies) == (2, [])
+
+
+def test_a_node_that_cannot_read_the_marker_yet_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("redraft.cli.transfer.replay_pipeline.PAUSE_SECONDS", 0)
+    starting = Mock(side_effect=RefusedError("redraft: LOADING Redis is loading the dataset in memory", exit_code=4))
+    ready = Node(b"OK", b"QUEUED", b"QUEUED", [1, b"OK"])
+    lane = ChangeLane(Mock(side_effect=[starting, ready]), b"marker", print, print)
+    lane.add([(0, [b"INCR", b"a"])], b"")
+    lane.send()
+    lane.wait()
+    assert (len(ready.sent), ready.replies) == (1, [])

@@ -1,0 +1,30 @@
+"""What `redraft import --scan` makes of a source's answers."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+from typing import Any
+
+import pytest
+
+from redraft.cli.transfer.scan_source import Scanned
+from redraft.cli.transfer.selection import Selection
+from redraft.errors import UserError
+from redraft.rdb import functions, payload
+from redraft.rdb.file import Library
+
+
+def records(dumped: bytes) -> list[object]:
+    """All that is brought of a source that has no keys, and answers FUNCTION DUMP so."""
+    connect: Any = lambda: nullcontext(lambda *_: dumped)  # noqa: E731
+    return [*Scanned(connect, {}, Selection((), ())).records()]
+
+
+def test_the_functions_of_a_newer_redis_are_brought() -> None:
+    body = payload.unseal(functions.dump([b"code"])) + (payload.VERSION + 1).to_bytes(2, "little")
+    assert records(body + payload.crc64(body).to_bytes(8, "little")) == [(0, Library(b"code"))]
+
+
+def test_functions_that_cannot_be_read_are_not_left_out_in_silence() -> None:
+    with pytest.raises(UserError, match="functions cannot be read"):
+        records(payload.seal(b"something else"))

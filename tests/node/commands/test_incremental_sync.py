@@ -1,0 +1,249 @@
+"""Two copies of a directory run by turns, each while the other is suspended. Each has forgotten what the other has
+acknowledged, is known for it, and catches up before it counts."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+from typing import cast
+
+import pytest
+from node.peers.test_amnesia import all_alike, forgetful_members, read_all, write
+from node.placement.test_partial_replication import KEYS, answers, run
+
+from redraft.ids import FIRST_SHARD_GROUP, NO_NODE, Index, NodeId, Term
+from redraft.node.transport.outbox import decode_frame
+from redraft.node.transport.watermarks import Remembered, has_forgotten
+from redraft.raft.membership import ConfChange
+from redraft.raft.messages import Vote, VoteReply
+from support.fleet import Fleet, say
+from support.shards import SplitWorld, WorldOfFew, place_of
+from support.world import DictStorage, World
+
+ONE, TWO, THREE = NodeId(1), NodeId(2), NodeId(3)
+
+
+def open_link(fleet: Fleet, sender: NodeId, to: NodeId) -> None:
+    """One direction of a link is back."""
+    fleet.cuts.discard((sender, to))
+    fleet[sender].node.on_link_opened(to)
+
+
+def second_machine(fleet: Fleet, node: int) -> World:
+    """A machine with a copy of a node's directory as it is now, which knows that it is one."""
+    original = fleet[node]
+    twin = World(seed=99, node_id=node, start=original.log.start)
+    twin.log, twin.config_log, twin.lives = deepcopy((original.log, original.config_log, original.lives))
+    twin.image, twin.born_ns, twin.clock.ns = DictStorage(twin.log), original.born_ns + 1, original.clock.ns
+    return twin
+
+
+def take_place(fleet: Fleet, world: World, *, is_started: bool = False) -> None:
+    """The machine that runs a node is suspended, and another one with the same node goes on, or is started."""
+    fleet.cut(world.id)
+    world.clock.ns = fleet[world.id].clock.ns
+    fleet.worlds[world.id] = world
+    if is_started:
+        fleet.start(world.id)
+    fleet.heal()
+
+
+def fleet_with_birthdays() -> Fleet:
+    fleet = Fleet(3)
+    fleet[3].born_ns = 1
+    fleet.kill(3)
+    fleet.start(3)
+    fleet.elect(1)
+    write(fleet, "a", 3)
+    fleet.pass_time(1000)
+    return fleet
+
+
+def nothing_is_lost_when_it_comes_back(fleet: Fleet, world: World) -> None:
+    """Nodes 1 and 3 acknowledge what node 2 lacks; then node 1 is away, and another machine has node 3."""
+    fleet.cut(2)
+    write(fleet, "b", 5)
+    fleet.kill(1)
+    take_place(fleet, world)
+    fleet.pass_time(5000)
+    assert not any(fleet[node].node.shard.raft.leader for node in (2, 3))
+    fleet.start(1)
+    fleet.pass_time(5000)
+    read_all(fleet, "b", 5)
+    all_alike(fleet)
+
+
+@pytest.mark.parametrize("turns", [1, 2])
+def test_a_process_whose_place_a_copy_has_had_hears_everybody_again(turns: int) -> None:
+    fleet = fleet_with_birthdays()
+    machines = [fleet[3], second_machine(fleet, 3)]
+    for turn in range(turns):
+        take_place(fleet, machines[1 - turn], is_started=not turn)
+        fleet.pass_time(1500)
+        all_alike(fleet)
+    nothing_is_lost_when_it_comes_back(fleet, machines[turns - 1])
+
+
+def test_who_has_heard_a_copy_only_while_it_caught_up_does_not_believe_the_original() -> None:
+    fleet = fleet_with_birthdays()
+    original = fleet[3]
+    take_place(fleet, second_machine(fleet, 3), is_started=True)
+    fleet.cut_between(1, 3)
+    fleet.pass_time(200)
+    assert forgetful_members(fleet, 2) == [3]
+    fleet.cut(2)
+    open_link(fleet, ONE, THREE)
+    open_link(fleet, THREE, ONE)
+    fleet.pass_time(200)
+    assert not fleet[3].node.memory.forgotten()
+    nothing_is_lost_when_it_comes_back(fleet, original)
+
+
+def test_a_copy_votes_for_nobody_while_the_original_may_have_a_lease() -> None:
+    fleet = fleet_with_birthdays()
+    take_place(fleet, second_machine(fleet, 3), is_started=True)
+    fleet.cut(3)
+    fleet.pass_time(3000)
+    fleet.cut(1)
+    fleet.pass_time(3000)
+    fleet.heal()
+    fleet.pass_time(100)
+    raft = fleet[3].node.shard.raft
+    assert raft.has_recollected
+    assert raft.leader_id == NO_NODE
+    raft.step(Vote(NodeId(2), NodeId(3), Term(raft.term + 1), Index(1000), raft.term, pre=False))
+    assert not any(isinstance(each, VoteReply) and each.granted for each in raft.ready().messages)
+
+
+def test_an_original_that_was_started_again_does_not_wipe_out_what_is_known_of_its_copy() -> None:
+    fleet = fleet_with_birthdays()
+    original = fleet[3]
+    take_place(fleet, second_machine(fleet, 3), is_started=True)
+    fleet.cut_between(1, 3)
+    fleet.pass_time(200)
+    assert forgetful_members(fleet, 2) == [3]
+    fleet.cut(2)
+    open_link(fleet, ONE, THREE)
+    open_link(fleet, THREE, ONE)
+    fleet.pass_time(200)
+    write(fleet, "b", 5)
+    fleet.kill(1)
+    fleet.kill(3)
+    original.clock.ns = fleet[3].clock.ns
+    fleet.worlds[THREE] = original
+    original.restart()
+    fleet.start(3)
+    open_link(fleet, THREE, TWO)  # who starts dials first
+    fleet.pass_time(50)
+    fleet.heal()
+    fleet.pass_time(5000)
+    for node in (2, 3):
+        if fleet[node].node.serves:
+            assert say(fleet, fleet[node].connect(), "GET b0") == [b"0"]
+    fleet.start(1)
+    fleet.pass_time(5000)
+    read_all(fleet, "b", 5)
+    all_alike(fleet)
+
+
+def test_a_node_of_an_older_version_is_told_why_it_is_not_trusted() -> None:
+    """It reads only the first three fields of what is remembered of it."""
+    fleet = fleet_with_birthdays()
+    original = fleet[3]
+    fleet.kill(1)
+    take_place(fleet, second_machine(fleet, 3), is_started=True)
+    fleet.pass_time(200)
+    fleet.kill(3)
+    fleet.worlds[THREE] = original
+    fleet.start(3)
+    original.tick()
+    (standing, *_) = [each for to, data in original.frames if to == TWO for each in decode_frame(data).standings]
+    fleet[2].node.memory.on_standing(THREE, standing)
+    assert forgetful_members(fleet, 2) == [3]
+    fleet[2].node.raft_tick()
+    fleet[2].tick()
+    told = [each for to, data in fleet[2].frames if to == THREE for each in decode_frame(data).standings][-1]
+    for each in told.groups:
+        known = each.of_you
+        assert has_forgotten(standing.starts, each.group, Remembered(known.token, known.number, known.position))
+
+
+def few() -> Fleet:
+    """Four nodes; shards 1 and 3 are on the first two, 2 and 4 on the others. Node 3 leads shard 2."""
+    fleet = Fleet(4, world=WorldOfFew, auto_rebalance=False)
+    fleet[3].born_ns = 1
+    fleet.kill(3)
+    fleet.start(3)
+    fleet[1].node.config.raft.campaign()
+    for place, node in enumerate((1, 3, 2, 4)):
+        fleet[node].node.sides[place].shard.raft.campaign()
+        fleet[node].node.sides[place].stir()
+    run(fleet, 1000)
+    return fleet
+
+
+def key_of_shard_2(fleet: Fleet) -> str:
+    return next(key for key in KEYS if place_of(key.encode(), cast(SplitWorld, fleet[1])) == 1)
+
+
+def test_a_shard_that_rests_gets_another_leader_when_its_own_is_overtaken() -> None:
+    fleet = few()
+    original, twin = cast(SplitWorld, fleet[3]), WorldOfFew(seed=99, node_id=3, start=fleet[3].config_log.start)
+    twin.images, twin.config_log, twin.lives = deepcopy((original.images, original.config_log, original.lives))
+    twin.image, twin.born_ns = twin.images[FIRST_SHARD_GROUP], 2
+    twin.log = twin.image.log
+    fleet.cut(3)
+    fleet.worlds[THREE] = twin
+    fleet.start(3)
+    open_link(fleet, THREE, TWO)  # only node 2 hears of the copy, and is away then
+    fleet.settle()
+    fleet.kill(2)
+    take_place(fleet, original)
+    run(fleet, 4000)
+    side = original.node.sides[1]
+    assert side.rests
+    assert side.shard.raft.leader is not None
+    fleet.start(2)
+    run(fleet, 10_000)
+    assert original.node.memory.status() == ""
+
+
+@pytest.mark.parametrize("is_cut", [False, True])
+def test_a_node_that_was_put_back_while_it_had_a_shard_alone_may_share_it_later(is_cut: bool) -> None:
+    fleet = few()
+    key = key_of_shard_2(fleet)
+    client = fleet[3].connect()
+    client.ask("REDRAFT REPLICAS 2 3")
+    run(fleet, 2000)
+    put_back = fleet[3].copy()
+    fleet.kill(3)
+    fleet.start(3)
+    run(fleet, 500)
+    fleet.kill(3)
+    put_back()
+    fleet.start(3)
+    run(fleet, 3000)
+    raft = fleet[3].node.sides[1].shard.raft
+    assert raft.is_alone
+    lost = fleet[3].node.memory.status()
+    assert lost.startswith("most voters of shard 2 may have forgotten")  # the entry of its last election is gone
+    assert not raft.forgetful
+    client = fleet[3].connect()
+    assert say(fleet, client, f"SET {key} 1") == [b"OK"]
+    fleet[3].connect().ask("REDRAFT REPLICAS 2 3 4")
+    if is_cut:
+        change_members = raft.change_members
+
+        def cut_at_promotion(change: ConfChange) -> Index:
+            index = change_members(change)
+            if not raft.is_alone:
+                fleet.cut_between(3, 4)
+            return index
+
+        raft.change_members = cut_at_promotion  # type: ignore[method-assign]
+    run(fleet, 3000)
+    fleet.heal()
+    run(fleet, 10_000)
+    assert fleet[3].node.memory.status() == lost
+    client.ask(f"GET {key}")
+    assert answers(fleet, client) == [b"1"]
+    assert raft.conf.voters == (3, 4)

@@ -1,0 +1,78 @@
+"""`rename-command`: clients call commands by other names, or not at all; the log and other nodes know their own."""
+
+from __future__ import annotations
+
+import pytest
+
+from redraft.config.settings import Settings
+from redraft.errors import UserError
+from support.fleet import Fleet, say
+from support.processes import ReplyError
+from support.shards import WorldOfFour, fleet_of_four
+from support.world import World
+
+RENAMED = (("flushall", ""), ("set", "put"), ("config", "c0nfig"))
+
+
+def test_a_renamed_command_is_called_by_its_new_name_only() -> None:
+    world = World()
+    world.node.table.rename(RENAMED)
+    client = world.connect()
+    assert client("PUT k v") == client("put k v") == b"OK"
+    assert client.pipeline("PUT a 1", "PUT b 2", "GET a") == [b"OK", b"OK", b"1"]
+    assert client("SET k w").args == ("ERR unknown command 'SET', with args beginning with: 'k' 'w' ",)
+    assert client("flushall").args == ("ERR unknown command 'flushall', with args beginning with: ",)
+    assert client("C0NFIG GET rename-command") == []
+    assert client("MULTI") == b"OK"
+    assert client("PUT k x") == b"QUEUED"
+    assert client("EXEC") == [b"OK"]
+    assert client("GET k") == b"x"
+
+
+def test_what_a_follower_lets_pass_is_executed_by_a_leader_that_has_renamed_it() -> None:
+    fleet = Fleet(3)
+    fleet.elect(1)
+    fleet[1].node.table.rename([("set", ""), ("flushall", "")])
+    assert say(fleet, fleet[2].connect(), "SET k v", "FLUSHALL") == [b"OK", b"OK"]
+    [refused] = say(fleet, fleet[1].connect(), "SET k v")
+    assert isinstance(refused, ReplyError)
+
+
+@pytest.mark.parametrize(
+    ("names", "told"),
+    [
+        ([("nope", "")], "No such command in rename-command"),
+        ([("get", "set")], "Target command name already exists"),
+        ([("get", "x"), ("set", "x")], "Target command name already exists"),
+    ],
+)
+def test_names_that_cannot_be_are_refused(names: list[tuple[str, str]], told: str) -> None:
+    with pytest.raises(UserError, match=told):
+        World().node.table.rename(names)
+
+
+def test_lines_add_up() -> None:
+    settings = Settings.from_command_line(["--rename-command", "FLUSHALL", "", "--rename-command", "SET", "Put"])
+    assert settings.rename_command == (("flushall", ""), ("set", "put"))
+    settings.check()
+
+
+def test_a_renamed_command_goes_to_the_shard_of_its_keys() -> None:
+    world = WorldOfFour()
+    world.node.table.rename((("set", "put"), ("dbsize", "size"), ("exec", "commit")))
+    client = world.connect()
+    for key in "abcd":
+        assert client.pipeline(f"PUT {key} 1", "MULTI", f"INCR {key}", "COMMIT") == [b"OK", b"OK", b"QUEUED", [2]]
+        assert client("GET", key) == b"2"
+    assert client("SIZE") == 4
+
+
+def test_a_renamed_command_that_was_passed_on_finds_its_shard_again_when_the_slots_have_changed() -> None:
+    fleet = fleet_of_four()
+    leader, client = fleet[2], fleet[3].connect()
+    leader.node.table.rename((("set", "put"),))
+    leader.connect()("CLIENT PAUSE 100000")
+    assert say(fleet, client, "SET a 1") == []
+    leader.node.slot_map.version += 1
+    leader.connect()("CLIENT UNPAUSE")
+    assert say(fleet, client, "GET a") == [b"OK", b"1"]

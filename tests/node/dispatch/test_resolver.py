@@ -1,0 +1,67 @@
+"""What becomes of a command: the table of `node.dispatch.resolver`, row by row."""
+
+from __future__ import annotations
+
+import pytest
+
+from redraft.node.dispatch.resolver import Resolved, Where
+from support.fleet import Fleet, say
+
+
+def resolve(fleet: Fleet, node: int, command: str, *before: str) -> Resolved:
+    """What becomes of a command at a node, from a client that has sent some others before."""
+    client = fleet[node].connect()
+    say(fleet, client, *before)
+    there = fleet[node].node
+    return there.resolver.resolve(
+        client.session, [word.encode() for word in command.split()], may_serve=there.leadership.permission() is not None
+    )
+
+
+@pytest.mark.parametrize(
+    ("node", "command", "where"),
+    [
+        (1, "SET k v", Where.HERE),
+        (1, "GET k", Where.HERE),
+        (1, "GET", Where.REFUSED),
+        (1, "NONE k", Where.REFUSED),
+        (2, "SET k v", Where.LEADER),
+        (2, "GET k", Where.INDEX),
+        (2, "BLPOP k 0", Where.LEADER),
+        (2, "WATCH k", Where.LEADER),
+        (2, "PING", Where.HERE),
+        (2, "GET", Where.REFUSED),
+    ],
+)
+def test_it_follows_from_the_command_and_who_leads(fleet: Fleet, node: int, command: str, where: Where) -> None:
+    assert resolve(fleet, node, command).where is where
+
+
+def test_a_transaction_is_queued_where_the_client_is(fleet: Fleet) -> None:
+    assert resolve(fleet, 2, "SET k v", "MULTI").where is Where.HERE
+
+
+def test_reads_of_which_nothing_is_demanded_are_executed_at_once(fleet: Fleet) -> None:
+    assert resolve(fleet, 2, "GET k", "READONLY").where is Where.OWN_DATA
+    assert resolve(fleet, 2, "SET k v", "READONLY").where is Where.LEADER
+
+
+def test_a_pause_holds_what_it_concerns(fleet: Fleet) -> None:
+    assert resolve(fleet, 1, "SET k v", "CLIENT PAUSE 1000 WRITE").where is Where.PAUSED
+    assert resolve(fleet, 1, "GET k").where is Where.HERE
+
+
+def test_clients_that_look_for_the_leader_themselves_are_told_where_it_is() -> None:
+    fleet = Fleet(redirect="moved")
+    fleet.elect()
+    moved = resolve(fleet, 2, "GET k")
+    assert moved.where is Where.MOVED
+    assert moved.error is not None
+    assert moved.error.text == "MOVED 7629 10.0.0.1:7000"
+    assert resolve(fleet, 2, "PING").where is Where.HERE
+
+
+def test_nothing_becomes_of_what_stands_behind_the_end_of_a_session(fleet: Fleet) -> None:
+    client = fleet[1].connect()
+    client.session.close_when_answered()
+    assert fleet[1].node.resolver.resolve(client.session, [b"PING"], may_serve=False).where is Where.IGNORED

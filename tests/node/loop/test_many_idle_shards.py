@@ -1,0 +1,278 @@
+"""What a node does grows with its shards that are awake, not with those that rest. Work is counted in lines."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from types import FrameType
+from typing import Any
+from unittest import mock
+
+import pytest
+
+import redraft
+from redraft.cluster.slot_moves import SplitShard
+from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
+from redraft.node.base.process_info import NoProcess
+from redraft.node.base.round_robin import AT_A_TIME, Rota
+from redraft.node.loop.quiescence import IDLE_TICKS, LEAST_IDLE_TICKS, TURN_TICKS
+from redraft.node.peers.inbound import PulseLink
+from redraft.node.transport.clock_messages import ClockWord, StateWord
+from redraft.node.transport.framing import framed
+from redraft.node.transport.keepalive import Belief, Pulse, encode_pulse
+from redraft.node.transport.outbox import Frame
+from redraft.shard.shard import UNKNOWN_OUTCOME
+from redraft.slots import in_ranges
+from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.shards import SplitWorld, fleet_of_two_shards, know_each_other
+
+FEW, MANY = 2 * AT_A_TIME, 6 * AT_A_TIME
+SOURCES = str(Path(redraft.__file__).parent)
+
+
+class SmallDisk(NoProcess):
+    """It has room, but not for all that so many shards might log."""
+
+    def disk_size(self) -> tuple[int, int]:
+        return 10 << 30, 20 << 30
+
+
+def founded(shards: int) -> Fleet:
+    """Three nodes whose shards were just given the leaders that they are to have."""
+    fleet = Fleet(world=type("World", (SplitWorld,), {"shards": shards, "copies": 3}))
+    fleet.elect()
+    know_each_other(fleet)
+    for world in fleet.worlds.values():
+        world.node.process = SmallDisk()
+        world.node.balance.homes()  # found once for each version of the table
+    for group, home in fleet[1].node.balance.homes().items():
+        side = fleet[home].node.sides[group - FIRST_SHARD_GROUP]
+        side.shard.raft.campaign()
+        side.stir()
+    fleet.settle()
+    return fleet
+
+
+def quiet(shards: int) -> Fleet:
+    """The same, once all but the first rest."""
+    fleet = founded(shards)
+    fleet.pass_time(2 * IDLE_TICKS * RAFT_TICK_MS)
+    assert awake(fleet) == [1, 1, 1]
+    return fleet
+
+
+def awake(fleet: Fleet) -> list[int]:
+    return [len(world.node.awake) for node, world in fleet.worlds.items() if node not in fleet.down]
+
+
+def lines_of(work: Callable[[], object]) -> int:
+    """How many lines of redraft something executes; the nodes' checks of themselves are left out."""
+    count = 0
+
+    def trace(frame: FrameType, event: str, _: object) -> Any:
+        nonlocal count
+        count += event == "line"
+        return trace if frame.f_code.co_filename.startswith(SOURCES) else None
+
+    before = sys.gettrace()
+    with mock.patch.object(SplitWorld, "_check"):
+        sys.settrace(trace)
+        try:
+            work()
+        finally:
+            sys.settrace(before)
+    return count
+
+
+@pytest.fixture(scope="module")
+def fleets() -> tuple[Fleet, Fleet]:
+    """With few shards and with many, which rest. Tests leave them so."""
+    return quiet(FEW), quiet(MANY)
+
+
+def test_time_passes_at_the_same_cost_however_many_shards_rest(fleets: tuple[Fleet, Fleet]) -> None:
+    def idle(fleet: Fleet) -> None:
+        for _ in range(100):
+            fleet.pass_time(RAFT_TICK_MS)
+            fleet[1].node.liveness.on_progress()
+
+    few, many = (lines_of(lambda fleet=fleet: idle(fleet)) for fleet in fleets)
+    assert many == pytest.approx(few, rel=0.02)
+
+
+def test_a_shard_wakes_and_rests_at_the_same_cost_however_many_others_rest(fleets: tuple[Fleet, Fleet]) -> None:
+    def write(fleet: Fleet) -> None:
+        assert say(fleet, fleet[1].connect(), "SET key value") == [b"OK"]
+        assert awake(fleet) == [2, 2, 2]
+        fleet.pass_time(100 * RAFT_TICK_MS)
+        assert awake(fleet) == [1, 1, 1]
+
+    few, many = (lines_of(lambda fleet=fleet: write(fleet)) for fleet in fleets)
+    assert many == pytest.approx(few, rel=0.02)
+
+
+def test_a_client_goes_at_the_same_cost_however_many_shards_there_are(fleets: tuple[Fleet, Fleet]) -> None:
+    def cost(fleet: Fleet) -> int:
+        client = fleet[1].connect()
+        return lines_of(lambda: fleet[1].node.desk.close(client.session))
+
+    few, many = map(cost, fleets)
+    assert many == few
+
+
+def test_writes_to_all_shards_take_as_many_frames_and_fsyncs_however_many_these_are() -> None:
+    def cost(shards: int) -> tuple[int, int]:
+        fleet, frames = founded(shards), 0
+        clients = [fleet[1].connect() for _ in range(4 * shards)]
+        for number, client in enumerate(clients):
+            client.ask(f"SET key:{number} value")
+        with mock.patch.object(fleet[1], "_write", wraps=fleet[1]._write) as writes:
+            for _ in range(10):
+                fleet.tick_all()
+                frames += sum(frame[:2] == (1, 2) for frame in fleet.frames)
+        assert all(client.replies() == [b"OK"] for client in clients)
+        return frames, writes.call_count
+
+    assert cost(FEW) == cost(6)
+
+
+def test_many_shards_that_are_awake_at_once_rest_sooner() -> None:
+    fleet = founded(MANY)
+    fleet.pass_time(IDLE_TICKS // 2 * RAFT_TICK_MS)
+    assert max(awake(fleet)) < MANY // 2
+
+
+def test_a_raft_tick_visits_only_some_of_many_shards_that_are_awake_and_all_that_have_something_to_say() -> None:
+    fleet = founded(FEW)
+    node = fleet[1].node
+    led = {side for side in node.sides if side.shard.raft.leader is not None}
+    had_turns: set[object] = set()
+    for _ in range(TURN_TICKS):
+        fleet.settle()
+        node.drop_idle_sides()
+        node.drop_idle_sides()
+        fleet[1].clock.ns += RAFT_TICK_MS * 1_000_000
+        node.raft_tick()
+        assert len(node.in_turn) <= FEW // TURN_TICKS + 1
+        assert {*node.visited} == led | {*node.in_turn}
+        had_turns.update(node.in_turn)
+    assert had_turns == {*node.sides}
+
+
+def test_many_shards_whose_leader_is_lost_all_have_another_within_two_seconds() -> None:
+    fleet = quiet(MANY)
+    fleet.kill(2)
+    fleet.pass_time(2000)
+    assert {side.shard.raft.leader_id for node in (1, 3) for side in fleet[node].node.sides} == {1, 3}
+
+
+def resting_soon() -> Fleet:
+    """Three nodes, of which the first leads the shard of the key `a`."""
+    fleet = fleet_of_two_shards()
+    for world in fleet.worlds.values():  # as where a thousand are awake
+        world.node.resting.patience_ticks, world.node.resting.many_awake = LEAST_IDLE_TICKS, 1
+    return fleet
+
+
+def test_a_read_whose_question_is_lost_is_answered_although_its_shard_rests_soon() -> None:
+    fleet = resting_soon()
+    client = fleet[2].connect()
+    assert say(fleet, client, "SET a v") == [b"OK"]
+    with mock.patch.object(fleet[2].node.peers, "ask_read_index") as lost:
+        client.ask("GET a")
+        fleet.pass_time(2000)
+    assert (lost.call_count, client.replies()) == (1, [b"v"])
+
+
+@pytest.mark.parametrize("node", [2, 3])
+def test_a_write_that_went_to_a_silent_leader_is_answered_although_its_shard_rests_soon(node: int) -> None:
+    fleet = resting_soon()
+    client = fleet[node].connect()
+    assert say(fleet, client, "SET a v") == [b"OK"]
+    fleet.down.add(fleet[1].id)  # its links stay open
+    client.ask("SET a w")
+    fleet.pass_time(4000)
+    assert [str(reply) for reply in client.replies()] == [UNKNOWN_OUTCOME]
+    assert fleet[node].node.sides[1].rests
+
+
+def test_a_read_that_is_held_after_its_shard_has_begun_to_rest_is_answered() -> None:
+    fleet = fleet_of_two_shards()
+    client, side = fleet[2].connect(), fleet[2].node.sides[1]
+    assert say(fleet, client, "SET a v") == [b"OK"]
+    fleet.pass_time(1500)
+    fleet.cuts.add((fleet[2].id, fleet[1].id))  # the leader is still heard
+    client.ask("GET a")
+    fleet.pass_time(1500)
+    assert (side.rests, client.replies()) == (True, [])
+    fleet._break(fleet[2].id, fleet[1].id)
+    fleet.pass_time(6000)
+    assert [str(reply).split()[0] for reply in client.replies()] == ["CLUSTERDOWN"]
+
+
+def test_a_read_behind_the_question_of_a_client_that_has_gone_is_answered_although_its_shard_is_to_rest() -> None:
+    fleet = fleet_of_two_shards()
+    world = fleet[2]
+    gone, client = world.connect(), world.connect()
+    assert say(fleet, client, "SET a v") == [b"OK"]
+    while fleet[1].node.sides[1].idle_ticks < IDLE_TICKS:
+        fleet.pass_time(RAFT_TICK_MS)
+    with mock.patch.object(world.node.peers, "ask_read_index"):
+        assert say(fleet, gone, "GET a") == say(fleet, client, "GET a") == []
+    world.close(gone)
+    fleet.pass_time(RAFT_TICK_MS)
+    world.tick()
+    assert world.node.sides[1].shard.raft.rests
+    fleet._break(world.id, fleet[1].id)  # the leader is still heard
+    fleet.pass_time(6000)
+    assert [str(reply).split()[0] for reply in client.replies()] == ["CLUSTERDOWN"]
+
+
+def test_the_clocks_of_a_frame_cost_each_shard_the_same_however_many_are_awake() -> None:
+    def cost(shards: int) -> float:
+        node = Fleet(world=type("World", (SplitWorld,), {"shards": shards}))[1].node
+        states = [StateWord(side.shard.group, node.now_ms, 1) for side in node.sides[1:]]
+        frame = Frame(clocks=ClockWord(node.now_ms, 0, states=states))
+        return lines_of(lambda: node.incoming.receive_frame(NodeId(2), frame)) / shards
+
+    assert cost(FEW) <= cost(16)
+
+
+def test_a_start_of_another_node_is_saved_once_for_all_shards() -> None:
+    fleet = founded(8)
+    kept: list[bytes] = []
+    fleet[1].node.memory.others.keep = kept.append
+    fleet.kill(3)
+    fleet.start(3)
+    fleet.settle()
+    assert len(kept) == 1
+    assert kept[0].count(fleet[3].node.memory.token.encode()) == 1 + 8
+
+
+def test_a_split_costs_the_config_table_as_much_for_each_part_however_many_there_are() -> None:
+    table = founded(1)[1].node.config.table
+
+    def cost(parts: int) -> float:
+        change = SplitShard(FIRST_SHARD_GROUP, tuple(((slot, slot),) for slot in range(parts)), 0)
+        in_ranges(table.shards[FIRST_SHARD_GROUP].slots)  # these are cached or not, by what other tests have done
+        return lines_of(lambda: table.after(change)) / parts
+
+    assert cost(200) <= 1.5 * cost(20)
+
+
+def test_of_pulses_that_are_read_at_once_only_the_newest_beliefs_are_gone_through() -> None:
+    node = founded(2)[1].node
+    raft = node.sides[1].shard.raft
+    pulses = [Pulse(1, 200, False, [Belief(GroupId(2), term, NodeId(2))]) for term in (7, 8, 9)]
+    with mock.patch.object(raft, "hear_pulse") as heard:
+        PulseLink(node, NodeId(2)).receive(b"".join(framed(encode_pulse(each)) for each in pulses))
+    heard.assert_called_once_with(2, 9, 2)
+
+
+def test_each_side_has_its_turn_and_those_that_are_awake_have_all() -> None:
+    rota, sides = Rota(), range(2 * AT_A_TIME + 1)
+    for _ in range(2):
+        turns = [rota.take(sides, [5]) for _ in range(3)]
+        assert {side for turn in turns for side in turn} == {*sides}
+        assert all(turn.count(5) == 1 and len(turn) <= AT_A_TIME + 1 for turn in turns)

@@ -1,0 +1,173 @@
+"""An idle node sleeps through most ticks of Raft's clock, and nothing that others count on becomes less or later."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from redraft.ids import Index, NodeId, Term
+from redraft.node.loop.quiescence import IDLE_TICKS
+from redraft.node.transport.keepalive import Pulse
+from redraft.raft.messages import Heartbeat, Vote
+from support.fleet import RAFT_TICK_MS, Fleet, say
+
+SECOND = 1000
+MS = 1_000_000
+
+
+@pytest.fixture
+def fleet() -> Fleet:
+    """Three nodes at which nothing has happened for a while; the first leads."""
+    return idle_fleet()
+
+
+def idle_fleet() -> Fleet:
+    fleet = Fleet()
+    for world in fleet.worlds.values():
+        world.node.resting.first_patience_ticks = 1 << 30  # what comes then: `test_all_resting`
+    fleet.elect()
+    fleet.pass_time((IDLE_TICKS + 2) * RAFT_TICK_MS)
+    return fleet
+
+
+def live(fleet: Fleet, milliseconds: int, *, until_led: bool = False) -> Counter[int]:
+    """Let time pass as the server does, which wakes a node when its clock says so or a frame comes: how many ticks each
+    has taken. With `until_led` only until somebody serves."""
+    taken: Counter[int] = Counter()
+    running = {node: world for node, world in fleet.worlds.items() if node not in fleet.down}
+    now_ns = next(iter(running.values())).clock.ns
+    end_ns = now_ns + milliseconds * MS
+    while True:
+        for world in running.values():
+            world.clock.ns = now_ns
+        while due := [node for node, world in running.items() if world.node.raft_clock.next_ns <= now_ns]:
+            for node in due:
+                running[node].node.begin_tick()
+                running[node].node.raft_clock.tick()
+                taken[node] += 1
+            fleet.settle()  # which wakes all
+            for world in running.values():
+                world.node.raft_clock.sleep()
+        if now_ns == end_ns or (until_led and any(world.node.serves for world in running.values())):
+            return taken
+        now_ns = min(end_ns, *(world.node.raft_clock.next_ns for world in running.values()))
+
+
+def test_idle_nodes_take_few_ticks_and_busy_ones_all(fleet: Fleet) -> None:
+    ticks = 10 * SECOND // RAFT_TICK_MS
+    taken = live(fleet, 10 * SECOND)
+    assert taken[1] <= ticks // 2
+    assert max(taken[2], taken[3]) <= ticks // 8
+    client = fleet[1].connect()
+    assert say(fleet, client, "SET a 1") == [b"OK"]
+    taken = live(fleet, SECOND)
+    assert min(taken.values()) >= SECOND // RAFT_TICK_MS - 1
+
+
+def test_an_idle_leader_has_a_lease_at_every_moment(fleet: Fleet) -> None:
+    leader = fleet[1].node
+    for _ in range(10 * SECOND // 7):
+        live(fleet, 7)
+        assert leader.shard.raft.has_lease(leader.monotonic_ms())
+
+
+def leaderless_ms(fleet: Fleet) -> int:
+    """The leader's machine is gone, and nobody is told of it: how long until another node serves."""
+    for other in (2, 3):
+        fleet.cuts.add((NodeId(1), NodeId(other)))
+    fleet.down.add(NodeId(1))
+    began_ns = fleet[2].clock.ns
+    live(fleet, 10 * SECOND, until_led=True)
+    assert fleet.leader() in (2, 3)
+    return (fleet[2].clock.ns - began_ns) // MS
+
+
+@pytest.mark.parametrize("phase_ms", range(0, 200, 20))
+def test_an_idle_leader_that_dies_is_replaced_as_soon_as_a_busy_one(phase_ms: int) -> None:
+    idle, busy = idle_fleet(), idle_fleet()
+    for world in busy.worlds.values():
+        world.node.resting.patience_ticks = 1 << 30
+    for fleet in (idle, busy):
+        live(fleet, 3 * SECOND + phase_ms)
+    assert leaderless_ms(idle) <= leaderless_ms(busy)
+
+
+def heartbeat(fleet: Fleet) -> Heartbeat:
+    """The leader's next one to node 2."""
+    raft = fleet[1].node.shard.raft
+    return Heartbeat(NodeId(1), NodeId(2), raft.term, raft.commit_index, 1000, raft.commit_index)
+
+
+def promises(fleet: Fleet) -> bool:
+    """Whether node 2 votes for nobody who was not told to stand."""
+    raft = fleet[2].node.shard.raft
+    term = raft.term
+    raft.step(Vote(NodeId(3), NodeId(2), Term(term + 1), Index(1 << 30), term))
+    return raft.term == term
+
+
+@pytest.mark.parametrize("works_ms", [0, 30, 240, 5000])
+def test_a_promise_begins_when_the_leader_is_heard_however_long_the_node_slept(fleet: Fleet, works_ms: int) -> None:
+    """It wakes in the middle of a sleep, and may have something else to do before it reads what its leader says."""
+    node, clock = fleet[2].node, fleet[2].clock
+    raft = node.shard.raft
+    live(fleet, SECOND)
+    live(fleet, (node.raft_clock.next_ns - clock.ns) // MS)
+    assert node.raft_clock.next_ns - clock.ns > 5 * RAFT_TICK_MS * MS
+    clock.ns += 4 * RAFT_TICK_MS * MS
+    node.begin_tick()
+    clock.ns += works_ms * MS
+    raft.step(heartbeat(fleet))
+    heard_ns = clock.ns
+    node.raft_clock.wake()  # a shard that rests has risen
+    assert node.drive_raft() == []  # the leader is answered
+    node.raft_clock.sleep()
+    while promises(fleet):
+        clock.ns += 5 * MS
+        node.begin_tick()
+        if clock.ns >= node.raft_clock.next_ns:
+            node.raft_clock.tick()
+        node.raft_clock.sleep()
+    assert raft.config.promise_ms * MS <= clock.ns - heard_ns <= (raft.config.promise_ms + 3 * RAFT_TICK_MS) * MS
+
+
+def test_a_paused_node_does_not_make_up_for_what_it_has_missed(fleet: Fleet) -> None:
+    """What the leader has sent meanwhile is read before the next tick, so it is not given up."""
+    raft = fleet[2].node.shard.raft
+    fleet[2].clock.ns += 60 * SECOND * MS
+    fleet[2].node.begin_tick()
+    raft.step(heartbeat(fleet))
+    fleet[2].node.raft_clock.tick()
+    assert raft.leader_id == 1
+    assert promises(fleet)
+
+
+@pytest.mark.parametrize("line", ["heartbeat-interval 200 election-timeout 2000", "election-timeout 5000"])
+def test_an_idle_leader_that_is_more_patient_than_the_others_goes_by_them(fleet: Fleet, line: str) -> None:
+    """As while somebody changes the setting of one node after the other."""
+    assert say(fleet, fleet[1].connect(), f"CONFIG SET {line}") == [b"OK"]
+    live(fleet, SECOND)
+    leader = fleet[1].node
+    for _ in range(10 * SECOND // 50):
+        live(fleet, 50)
+        assert leader.shard.raft.has_lease(leader.monotonic_ms())
+
+
+def test_a_node_whose_leader_is_excused_takes_all_ticks(fleet: Fleet) -> None:
+    follower = fleet[2].node
+    assert follower.resting.ticks_to_due() > 1
+    follower.liveness.on_pulse(NodeId(1), Pulse(1, 120, receiving=False, beliefs=[]))
+    assert follower.resting.ticks_to_due() == 1
+
+
+@pytest.mark.parametrize(("takes_ms", "next_ms"), [(0, 50), (20, 50), (25, 50), (80, 105)])
+def test_what_a_tick_takes_is_part_of_its_interval(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, takes_ms: int, next_ms: int
+) -> None:
+    """Else all timeouts would be longer by as much at a node with many shards. Half an interval is left for clients."""
+    clock, node = fleet[2].clock, fleet[2].node
+    began_ns = clock.ns
+    monkeypatch.setattr(node, "raft_tick", lambda: setattr(clock, "ns", began_ns + takes_ms * MS))
+    node.raft_clock.tick()
+    assert node.raft_clock.next_ns == began_ns + next_ms * MS

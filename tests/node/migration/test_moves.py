@@ -1,0 +1,429 @@
+"""Slots move from one shard to another, and no client notices (node/moving)."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from types import SimpleNamespace
+from typing import cast
+
+import pytest
+
+from redraft.cluster.slot_moves import CancelMove, MoveSlots
+from redraft.errors import CommandError
+from redraft.ids import SLOT_COUNT, GroupId
+from redraft.node.base.slot_map import SHUT, Host, SlotMap
+from redraft.node.forwarding.read_index import PATIENCE_TICKS
+from redraft.slots import key_slot, ranges_of
+from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.shards import SplitWorld, WorldOfFour, finish_moves, fleet_of_four, know_each_other, place_of
+
+KEYS = [f"key-{number}" for number in range(40)]
+
+
+@pytest.fixture
+def fleet() -> Fleet:
+    """Three nodes and four shards; the first leads the first shard, the second all others."""
+    return fleet_of_four()
+
+
+def keys_at(fleet: Fleet, place: int) -> list[str]:
+    return [key for key in KEYS if place_of(key.encode(), cast(SplitWorld, fleet[1])) == place]
+
+
+def ask_to_move(fleet: Fleet, keys: list[str], to: int) -> None:
+    """Have the slots of some keys moved to a shard."""
+    errors: list[CommandError | None] = []
+    slots = ranges_of({key_slot(key.encode()) for key in keys})
+    fleet[3].node.changes.ask(MoveSlots(slots, GroupId(to + 1)), errors.append)
+    fleet.settle()
+    assert errors == [None]
+
+
+def holders(fleet: Fleet, node: int, key: str) -> list[int]:
+    """The places of the shards whose replica at a node has a key."""
+    sides = fleet[node].node.sides
+    return [side.place for side in sides if side.shard.keyspace.databases[0].peek(key.encode()) is not None]
+
+
+@pytest.mark.parametrize(("source", "to"), [(0, 2), (1, 0), (1, 3)])
+def test_keys_go_where_their_slots_go(fleet: Fleet, source: int, to: int) -> None:
+    client = fleet[3].connect()
+    assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
+    moved = keys_at(fleet, source)
+    ask_to_move(fleet, moved, to)
+    finish_moves(fleet)
+    for node in (1, 2, 3):
+        assert [holders(fleet, node, key) for key in moved] == [[to]] * len(moved)
+        there = fleet[node].connect()
+        assert say(fleet, there, *[f"GET {key}" for key in KEYS]) == [b"v"] * len(KEYS)
+        assert say(fleet, there, "DBSIZE") == [len(KEYS)]
+        assert say(fleet, there, *[f"INCR {key}-{node}" for key in KEYS]) == [1] * len(KEYS)
+        assert say(fleet, there, *[f"DEL {key}-{node}" for key in KEYS]) == [1] * len(KEYS)
+
+
+def move_while(fleet: Fleet, source: int, to: int, *lines: str) -> list[list[object]]:
+    """Move a shard's slots while clients of all nodes say the same lines in each round; what each was answered."""
+    clients = {node: fleet[node].connect() for node in (1, 2, 3)}
+    ask_to_move(fleet, keys_at(fleet, source), to)
+    replies: list[list[object]] = []
+    for _ in range(40):
+        for client in clients.values():
+            client.ask(*lines)
+        for world in fleet.worlds.values():
+            world.clock.ns += RAFT_TICK_MS * 1_000_000 // 4
+            world.node.raft_tick()
+        fleet.tick_all()
+        fleet.tick_all()
+    finish_moves(fleet)
+    for client in clients.values():
+        replies.append(client.replies())
+    return replies
+
+
+def test_clients_notice_nothing_while_they_write(fleet: Fleet) -> None:
+    moved = keys_at(fleet, 1)
+    replies = move_while(fleet, 1, 2, *[f"INCR {key}" for key in moved])
+    assert [len(each) for each in replies] == [40 * len(moved)] * 3
+    assert say(fleet, fleet[1].connect(), *[f"GET {key}" for key in moved]) == [b"120"] * len(moved)
+    for place, key in enumerate(moved):
+        told = [value for each in replies for value in each[place :: len(moved)]]
+        assert sorted(told) == list(range(1, 121)), key  # type: ignore[type-var]
+
+
+def test_transactions_and_commands_over_all_shards_go_on(fleet: Fleet) -> None:
+    one = keys_at(fleet, 1)[0]
+    all_keys = " ".join(KEYS)
+    assert say(fleet, fleet[1].connect(), f"MSET {' '.join(f'{key} v' for key in KEYS)}") == [b"OK"]
+    lines = ("MULTI", f"INCR {one}x", f"INCR {one}x", "EXEC", f"EXISTS {all_keys}", "DBSIZE", f"DEL {one}x")
+    for each in move_while(fleet, 1, 0, *lines):
+        assert each[4::7] == [len(KEYS)] * 40
+        assert set(map(str, each[5::7])) <= {str(len(KEYS)), str(len(KEYS) + 1)}
+
+
+def test_who_waits_for_a_key_goes_with_it(fleet: Fleet) -> None:
+    key = keys_at(fleet, 1)[0]
+    waiting = [fleet[node].connect() for node in (1, 2, 3)]
+    for client in waiting:
+        assert say(fleet, client, f"BLPOP {key} 0") == []
+    ask_to_move(fleet, [key], 3)
+    finish_moves(fleet)
+    assert say(fleet, fleet[1].connect(), f"RPUSH {key} a b c") == [3]
+    assert sorted(str(client.replies()) for client in waiting) == [
+        str([[key.encode(), each]]) for each in (b"a", b"b", b"c")
+    ]
+
+
+def test_a_watched_key_that_moves_makes_the_transaction_fail(fleet: Fleet) -> None:
+    key = keys_at(fleet, 1)[0]
+    clients = [fleet[node].connect() for node in (1, 2, 3)]
+    for client in clients:
+        assert say(fleet, client, f"WATCH {key}") == [b"OK"]
+    ask_to_move(fleet, [key], 3)
+    finish_moves(fleet)
+    for client in clients:
+        assert say(fleet, client, "MULTI", f"SET {key} 1", "EXEC", f"GET {key}") == [b"OK", b"QUEUED", None, None]
+
+
+def test_what_is_left_of_a_time_to_live_moves_and_a_write_is_done_once(fleet: Fleet) -> None:
+    key, other = keys_at(fleet, 1)[:2]
+    client = fleet[3].connect()
+    assert say(fleet, client, f"SET {key} v PX 60000", f"REDRAFT ONCE a-name INCR {other}") == [b"OK", 1]
+    ask_to_move(fleet, [key, other], 0)
+    finish_moves(fleet)
+    (left,) = say(fleet, client, f"PTTL {key}")
+    assert isinstance(left, int)
+    assert 0 < left < 60_000
+    assert say(fleet, client, f"REDRAFT ONCE a-name INCR {other}", f"GET {other}") == [1, b"1"]
+
+
+@pytest.mark.parametrize("redirect", ["proxy", "moved"])
+@pytest.mark.parametrize("killed", [(1,), (2,), (1, 3)])
+def test_a_move_goes_on_when_leaders_are_gone(fleet: Fleet, killed: tuple[int, ...], redirect: str) -> None:
+    moved = keys_at(fleet, 1)
+    client = fleet[3].connect()
+    assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
+    fleet[3].node.changes.ask(
+        MoveSlots(ranges_of({key_slot(key.encode()) for key in moved}), GroupId(1)), lambda _: None
+    )
+    for world in fleet.worlds.values():
+        world.settings.redirect = redirect
+        world.node.raft_tick()
+    for _ in range(12):
+        fleet.tick_all()
+    for node in killed:
+        fleet.kill(node)
+    fleet.pass_time(120 * RAFT_TICK_MS)
+    for node in killed:
+        fleet.start(node)
+    client = fleet[3].connect()
+    finish_moves(fleet)
+    fleet.pass_time(100 * RAFT_TICK_MS)
+    for world in fleet.worlds.values():
+        world.settings.redirect = "proxy"
+    assert say(fleet, client, *[f"GET {key}" for key in KEYS]) == [b"v"] * len(KEYS)
+    assert [holders(fleet, 3, key) for key in moved] == [[0]] * len(moved)
+
+
+def test_a_cancelled_move_leaves_all_as_it_was(fleet: Fleet) -> None:
+    moved = keys_at(fleet, 1)
+    client = fleet[3].connect()
+    assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
+    slots = ranges_of({key_slot(key.encode()) for key in moved})
+    fleet[3].node.changes.ask(MoveSlots(slots, GroupId(1)), lambda _: None)
+    fleet[3].node.changes.ask(CancelMove(1), lambda _: None)
+    finish_moves(fleet)
+    (ended,) = fleet[1].node.config.table.ended
+    assert not ended.end.is_done
+    assert say(fleet, client, *[f"GET {key}" for key in KEYS], "DBSIZE") == [b"v"] * len(KEYS) + [len(KEYS)]
+    assert [holders(fleet, 3, key) for key in moved] == [[1]] * len(moved)
+
+
+def test_a_scan_sees_all_keys_that_are_there_throughout(fleet: Fleet) -> None:
+    client = fleet[3].connect()
+    assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
+    ask_to_move(fleet, keys_at(fleet, 1), 3)
+    cursor, seen = b"0", set()
+    while True:
+        ((cursor, keys),) = cast(
+            "list[tuple[bytes, list[bytes]]]", say(fleet, client, f"SCAN {cursor.decode()} COUNT 3")
+        )
+        seen.update(keys)
+        fleet.pass_time(RAFT_TICK_MS)
+        if cursor == b"0":
+            break
+    assert seen == {key.encode() for key in KEYS}
+
+
+def test_what_two_shards_tell_the_node_itself_is_sent_to_nobody(fleet: Fleet) -> None:
+    slots = ranges_of({key_slot(key.encode()) for key in keys_at(fleet, 1)})
+    fleet[2].node.changes.ask(MoveSlots(slots, GroupId(1)), lambda _: None)
+    desk, most = fleet[2].node.desk, 0
+    for _ in range(100):
+        for world in fleet.worlds.values():
+            world.node.raft_tick()
+        fleet.tick_all()
+        most = max(most, len(desk.parts))
+        desk.outgoing.update(dict.fromkeys(desk.parts.values()))  # as after each wait that has ended
+        fleet[2].frames += fleet[2].node.take_frames()
+        assert desk.take_outgoing().keys().isdisjoint(desk.parts.values())
+    assert most == 2
+    assert not fleet[2].node.config.table.moves
+
+
+def test_a_tick_of_a_node_that_leads_both_shards_is_not_the_whole_move() -> None:
+    """Each word is answered at once there."""
+    fleet = Fleet(1, world=WorldOfFour)
+    fleet.elect()
+    for side in fleet[1].node.sides[1:]:
+        side.shard.raft.campaign()
+    know_each_other(fleet)
+    node, client, name = fleet[1].node, fleet[1].connect(), KEYS[0]
+    say(fleet, client, *[f"SET {{{name}}}{number} {'v' * 1_000_000}" for number in range(20)])
+    node.changes.ask(MoveSlots(ranges_of({key_slot(name.encode())}), GroupId(4)), lambda _: None)
+    fleet[1].clock.look_ns = 1_000_000
+    brought = [0]
+    while node.config.table.last_move == 0 or node.config.table.moves:
+        node.raft_tick()
+        fleet.tick_all()
+        brought.append(len(node.sides[3].shard.keyspace.databases[0]))
+    assert brought[-1] == 20
+    assert max(later - now for now, later in pairwise(brought)) <= 4
+
+
+def test_a_node_alone_sends_what_it_answers_itself_to_nobody() -> None:
+    """What is ready is sent also while a tick goes on, as soon as entries wait for the disk."""
+    fleet = Fleet(size=1, world=WorldOfFour)
+    fleet.elect()
+    fleet.pass_time(RAFT_TICK_MS)
+    world, (one, other) = fleet[1], (fleet[1].connect(), fleet[1].connect())
+    one.ask("MSET " + " ".join(f"{key} v" for key in KEYS))
+    other.ask("INCR n")
+    other.ask("INCR n")
+    node = world.node
+    node.begin_tick()
+    for client, data in world.inbox:
+        node.receive(client.session, data)
+        persists = node.drive_raft()
+        node.take_frames()
+        assert node.desk.take_outgoing().keys().isdisjoint(node.desk.parts.values())
+        world._write(persists)
+        node.on_persisted(persists)
+
+
+def test_keys_that_have_moved_are_evicted_as_any_others(fleet: Fleet) -> None:
+    """They were not asked for since, so they go before those that came later."""
+    client = fleet[1].connect()
+    moved, later = ("{" + next(iter(keys_at(fleet, place))) + "}" for place in (1, 0))
+    for node in (1, 2, 3):
+        say(fleet, fleet[node].connect(), "CONFIG SET maxmemory-policy allkeys-lru")
+    say(fleet, client, *(f"SET {moved}{number} {'x' * 100}" for number in range(200)))
+    ask_to_move(fleet, [moved], 0)
+    finish_moves(fleet)
+    fleet.pass_time(1000)
+    say(fleet, client, *(f"SET {later}{number} {'x' * 100}" for number in range(200)))
+    say(fleet, client, f"CONFIG SET maxmemory {fleet[1].node.room.used_bytes()[0] * 3 // 4}")
+    left = [len(keys) for keys in say(fleet, client, f"KEYS {moved}*", f"KEYS {later}*")]  # type: ignore[arg-type]
+    assert left[0] < 120
+    assert left[1] > 180
+
+
+def test_keys_that_are_left_behind_are_not_counted_nor_gone_through(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """To go through a million for each DBSIZE would hold the node up for half a second."""
+    monkeypatch.setattr("redraft.commands.slot_moves.CLEARED_KEYS", 1)
+    monkeypatch.setattr("redraft.node.migration.throttle.BUSY_A_SECOND", 0)
+    client, tag = fleet[2].connect(), "{" + keys_at(fleet, 1)[0] + "}"
+    say(fleet, client, *(f"SET {tag}{number} v" for number in range(60)))
+    ask_to_move(fleet, [tag], 2)
+    while fleet[1].node.config.table.moves:
+        fleet.pass_time(RAFT_TICK_MS)
+    assert fleet[2].node.sides[1].shard.keyspace.databases[0].size > 50
+    monkeypatch.setattr("redraft.keyspace.slot_counts.slots_of", None)
+    size, info, shards = say(fleet, client, "DBSIZE", "INFO keyspace", "REDRAFT SHARDS")
+    assert size == 60
+    assert b"db0:keys=60," in cast(bytes, info)
+    assert [each[each.index(b"keys") + 1] for each in cast(list[list[object]], shards)] == [0, 0, 60, 0]
+
+
+def test_nobody_hears_that_keys_are_gone_which_have_only_moved(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Their old shard deletes them little by little. Some are over there by the time to live that they had."""
+    monkeypatch.setattr("redraft.commands.slot_moves.CLEARED_KEYS", 1)
+    monkeypatch.setattr("redraft.node.migration.throttle.BUSY_A_SECOND", 0)
+    listener, client = fleet[2].connect(), fleet[3].connect()
+    tag = "{" + keys_at(fleet, 1)[0] + "}"
+    say(fleet, client, *(f"SET {tag}{number} v PX 2000" for number in range(60)))
+    ask_to_move(fleet, [tag], 0)
+    while fleet[1].node.config.table.moves:
+        fleet.pass_time(RAFT_TICK_MS)
+    say(fleet, client, *(f"PERSIST {tag}{number}" for number in range(60)))
+    fleet.pass_time(RAFT_TICK_MS)
+    say(fleet, listener, "CONFIG SET notify-keyspace-events KA", "PSUBSCRIBE __key*")
+    assert fleet[2].node.sides[1].shard.keyspace.databases[0].size > 50
+    fleet.pass_time(2500)
+    assert say(fleet, client, "DBSIZE", f"DEL {tag}0") == [60, 1]
+    fleet.pass_time(RAFT_TICK_MS)
+    assert [event[3] for event in listener.replies()] == [b"del"]
+
+
+def test_a_read_that_comes_back_from_a_lost_leader_goes_where_its_slot_is(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The old leader of the shard that had the slot answers nothing, and the node that was asked succeeds it."""
+    key = keys_at(fleet, 1)[0]
+    client = fleet[3].connect()
+    assert say(fleet, client, f"SET {key} v") == [b"OK"]
+    silent = fleet[2].node.sides[1]
+    monkeypatch.setattr(silent.reads, "on_question", lambda *_: None)
+    monkeypatch.setattr(silent.guests, "on_request", lambda *_: None)
+    client.ask(f"GET {key}")
+    fleet.pass_time(PATIENCE_TICKS * RAFT_TICK_MS)
+    ask_to_move(fleet, keys_at(fleet, 1), 2)
+    finish_moves(fleet)
+    assert client.replies() == []
+    silent.leadership.hand_over(silent.shard.raft, fleet[3].id)
+    silent.stir()
+    fleet.pass_time(1000)
+    assert client.replies() == [b"v"]
+
+
+def test_slots_go_back_as_soon_as_what_they_left_behind_is_deleted(fleet: Fleet) -> None:
+    """That takes some ten entries, which nobody else would hurry for."""
+    key = keys_at(fleet, 1)[0]
+    pairs = " ".join(f"{{{key}}}{number} v" for number in range(3000))
+    assert say(fleet, fleet[2].connect(), f"MSET {pairs}") == [b"OK"]
+    times_ms = []
+    for to in (2, 1):
+        began_ns = fleet[2].clock.ns
+        ask_to_move(fleet, [key], to)
+        while fleet[1].node.config.table.moves:
+            fleet.pass_time(RAFT_TICK_MS)
+        times_ms.append((fleet[2].clock.ns - began_ns) // 1_000_000)
+    assert max(times_ms) <= 400
+
+
+def test_who_has_shards_and_no_table_yet_takes_no_commands_for_their_first_slots(fleet: Fleet) -> None:
+    """A node that has just joined may lead a shard before it has heard whose the slots are by now."""
+    ask_to_move(fleet, keys_at(fleet, 1), 2)
+    finish_moves(fleet)
+    node = fleet[2].node
+    node.config.tables[1:] = []
+    slot_map = SlotMap(node, 4)
+    assert slot_map.refresh()
+    assert slot_map.places == [SHUT] * SLOT_COUNT
+
+
+def test_a_leader_without_a_table_lets_scripts_have_the_slots_that_its_shard_began_with(fleet: Fleet) -> None:
+    """Else half of a transaction is done (seed 473805)."""
+    ask_to_move(fleet, keys_at(fleet, 1), 2)
+    finish_moves(fleet)
+    node, key, other = fleet[2].node, keys_at(fleet, 3)[0], keys_at(fleet, 0)[0]
+    node.config.tables[1:] = []
+    node.slot_map.refresh()
+    client, call = fleet[1].connect(), "EVAL return(redis.call(unpack(ARGV)))"
+    assert say(fleet, client, "MULTI", f"{call} 1 {key} INCR {key}", f"INCR {key}", "EXEC")[-1] == [1, 2]
+    assert "non local key" in str(say(fleet, client, f"{call} 1 {key} INCR {other}"))
+    assert not node.config.table.shards
+
+
+def test_slots_that_were_given_to_a_shard_that_is_not_here_yet_are_shut(fleet: Fleet) -> None:
+    """A node that has been away makes new shards one by one."""
+    keys = keys_at(fleet, 0)
+    ask_to_move(fleet, keys, 3)
+    node = fleet[2].node
+    [number] = node.config.table.moves
+    slot_map = SlotMap(cast(Host, SimpleNamespace(config=node.config, sides=node.sides[:3])), 4)
+    slot_map.done = {number}
+    assert slot_map.refresh()
+    assert {slot_map.places[key_slot(key.encode())] for key in keys} == {SHUT}
+
+
+@pytest.mark.parametrize("pattern", ["*", "key-*"])
+def test_a_scan_tells_each_key_once_though_its_shard_has_slots_here_and_there(fleet: Fleet, pattern: str) -> None:
+    client = fleet[3].connect()
+    say(fleet, client, *[f"SET {key} v" for key in KEYS])
+    ask_to_move(fleet, keys_at(fleet, 0)[::2], 2)
+    finish_moves(fleet)
+    for count in (2, 1000):
+        found, cursor = list[bytes](), b"0"
+        while True:
+            answer = say(fleet, client, f"SCAN {cursor.decode()} MATCH {pattern} COUNT {count}")[0]
+            cursor, keys = cast(tuple[bytes, list[bytes]], answer)
+            found += keys
+            if cursor == b"0":
+                break
+        assert sorted(found) == sorted(key.encode() for key in KEYS)
+
+
+def test_to_wait_until_the_destination_has_deleted_old_keys_is_no_attempt(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    moved = keys_at(fleet, 0)
+    with monkeypatch.context() as slow:
+        slow.setattr(fleet[1].node.moving, "_clear", lambda: None)
+        ask_to_move(fleet, moved, 2)
+        fleet.pass_time(20 * RAFT_TICK_MS)
+        ask_to_move(fleet, moved, 0)
+        fleet.pass_time(40 * RAFT_TICK_MS)
+        assert fleet[1].node.config.table.moves
+    finish_moves(fleet)
+    assert [each.end.attempts for each in fleet[1].node.config.table.ended] == [1, 1]
+
+
+@pytest.mark.parametrize("is_source", [True, False])
+def test_leaders_are_not_spread_at_the_cost_of_a_move(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, *, is_source: bool
+) -> None:
+    """All keys would be copied again, and a leader whose clock is wrong now and then would never finish."""
+    node = fleet[2].node
+    side = next(side for side in node.sides[1:] if node.balance.homes()[side.shard.group] != node.id)
+    with monkeypatch.context() as slow:
+        for world in fleet.worlds.values():
+            slow.setattr(world.node.moving, "step", lambda: None)
+        source, to = (side.place, 0) if is_source else (0, side.place)
+        ask_to_move(fleet, keys_at(fleet, source), to)
+        fleet.pass_time(15_000)
+        assert side.shard.raft.leader is not None
+    finish_moves(fleet)
+    fleet.pass_time(15_000)
+    assert side.shard.raft.leader is None

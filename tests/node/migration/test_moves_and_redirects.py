@@ -1,0 +1,133 @@
+"""Clients that go by slots, and those that do not, while slots move: who is told what (`redirect moved`)."""
+
+from __future__ import annotations
+
+from itertools import groupby
+from typing import Any, cast
+
+import pytest
+
+from redraft.cluster.slot_moves import MoveSlots
+from redraft.ids import GroupId
+from redraft.node.migration import chunks
+from redraft.node.placement import leader_balancer
+from redraft.node.routing.local_shards import NEWS_MS
+from redraft.slots import key_slot, ranges_of
+from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.shards import finish_moves, fleet_of_four
+
+KEYS = [f"key-{number}" for number in range(40)]
+
+
+@pytest.fixture
+def fleet() -> Fleet:
+    """Three nodes and four shards; the first leads the first shard, the second all others."""
+    return fleet_of_four()
+
+
+def keys_at(place: int) -> list[str]:
+    return [key for key in KEYS if key_slot(key.encode()) // 4096 == place]
+
+
+def test_what_a_node_passes_on_is_not_refused_by_the_settings_of_who_leads(fleet: Fleet) -> None:
+    """Slots begin to move while the leader, which has no lease, finds out whether it leads still."""
+    one, other = keys_at(1)[:2]
+    client, leader = fleet[3].connect(), fleet[2].node
+    leader.settings.redirect = "moved"
+    fleet[2].clock.ns += 3_000_000_000
+    client.ask(f"MSET {one} 1 {other} 2")
+    for _ in range(4):
+        if not leader.sides[1].forwarding.held:
+            fleet.tick_all()
+    assert leader.sides[1].forwarding.held
+    leader.sides[1].shard.closed = frozenset({key_slot(key.encode()) for key in keys_at(1)[2:3]})
+    leader.follow_slots()
+    fleet.settle()
+    fleet.pass_time(4 * RAFT_TICK_MS)
+    assert client.replies() == [b"OK"]
+
+
+def test_who_watches_a_key_here_is_told_where_another_one_is(fleet: Fleet) -> None:
+    fleet[1].node.settings.redirect = "moved"
+    here, elsewhere = keys_at(0)[0], keys_at(1)[0]
+    watched, moved = say(fleet, fleet[1].connect(), f"WATCH {here}", f"WATCH {elsewhere}")
+    assert watched == b"OK"
+    assert str(moved) == f"MOVED {key_slot(elsewhere.encode())} 10.0.0.2:7000"
+
+
+@pytest.mark.parametrize("asking", [[], ["ASKING"]])
+def test_no_command_finds_some_of_its_keys_here_and_some_there(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, asking: list[str]
+) -> None:
+    """Redis answers TRYAGAIN then, and ASK for one key. Here all keys of a slot change their shard in one instant."""
+    monkeypatch.setattr(chunks, "PART_KEYS", 1)
+    monkeypatch.setattr(chunks, "QUIET_FACTOR", 1)
+    tag = keys_at(1)[0]
+    slot, keys = key_slot(tag.encode()), [f"{{{tag}}}{number}" for number in range(20)]
+    for world in fleet.worlds.values():
+        world.node.settings.redirect = "moved"
+    assert say(fleet, fleet[2].connect(), f"MSET {' 0 '.join(keys)} 0") == [b"OK"]
+    fleet[3].node.changes.ask(MoveSlots(((slot, slot),), GroupId(1)), lambda _: None)
+    there = fleet[1].node.sides[0].shard.keyspace.databases[0]
+    lines = [*asking, f"MSET {' 1 '.join(keys)} 1", *asking, f"MGET {' '.join(keys)}"]
+    clients = {node: fleet[node].connect() for node in (1, 2, 3)}
+    told: dict[int, list[object]] = {node: [] for node in clients}
+    asked = dict.fromkeys(clients, 0)
+    parted = rounds_after = 0
+    while rounds_after < 100:  # until all have heard of the move, however long that takes
+        rounds_after += not any(world.node.config.table.moves for world in fleet.worlds.values()) and parted > 0
+        parted += 0 < sum(there.peek(key.encode()) is not None for key in keys) < len(keys)
+        for node, client in clients.items():
+            told[node] += client.replies()
+            if len(told[node]) == asked[node]:
+                client.ask(*lines)
+                asked[node] += len(lines)
+        for world in fleet.worlds.values():
+            world.clock.ns += RAFT_TICK_MS * 1_000_000 // 4
+            world.node.raft_tick()
+        fleet.tick_all()
+    finish_moves(fleet)
+    assert parted > 5
+    before, after = (f"MOVED {slot} 10.0.0.{node}:7000" for node in (2, 1))
+    for place, line in enumerate(lines):
+        if line != "ASKING":
+            done = str(b"OK" if line.startswith("MSET") else [b"1"] * len(keys))
+            replies = {node: map(str, each[place :: len(lines)]) for node, each in told.items()}
+            in_turn = {node: [reply for reply, _ in groupby(each)] for node, each in replies.items()}
+            assert in_turn == {1: [before, done], 2: [done, after], 3: [before, after]}
+
+
+def test_what_an_operator_asks_one_node_is_about_all_shards(fleet: Fleet) -> None:
+    """Redis Cluster's clients ask each leader for its part (DBSIZE). People do not, nor does `redraft rebalance`."""
+    say(fleet, fleet[3].connect(), *[f"SET {key} v" for key in KEYS])
+    slots = ranges_of({key_slot(key.encode()) for key in keys_at(1)})
+    fleet[3].node.changes.ask(MoveSlots(slots, GroupId(3)), lambda _: None)
+    finish_moves(fleet)
+    for node in (1, 2, 3):
+        fleet[node].node.settings.redirect = "moved"
+        client = fleet[node].connect()
+        moves, counts = cast(list[list[Any]], say(fleet, client, "REDRAFT MOVES", "REDRAFT SLOT-KEYS 0 16383"))
+        assert [each[each.index(b"from") + 1] for each in moves] == [2]
+        assert sum(counts[1::2]) == len(KEYS)
+        assert say(fleet, client, "CLIENT REDIRECT PROXY", "DBSIZE") == [b"OK", len(KEYS)]
+
+
+def test_who_asks_the_node_that_had_some_slots_is_told_their_keys(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It may not know yet that another one leads their shard (see `own_part`)."""
+    monkeypatch.setattr(leader_balancer, "SETTLED_NS", 1 << 62)
+    say(fleet, fleet[3].connect(), *[f"SET {key} v" for key in KEYS])
+    for world in fleet.worlds.values():
+        world.node.settings.redirect = "moved"
+    fleet.pass_time(NEWS_MS + RAFT_TICK_MS)
+    client = fleet[1].connect()
+    here = {key.encode() for key in keys_at(0)}
+    assert {*cast(list[bytes], say(fleet, client, "KEYS *")[0])} == here
+    gone = key_slot(keys_at(0)[0].encode())
+    fleet[3].node.changes.ask(MoveSlots(((gone, gone),), GroupId(3)), lambda _: None)
+    finish_moves(fleet)
+    fleet.pass_time(NEWS_MS + RAFT_TICK_MS)
+    assert {*cast(list[bytes], say(fleet, client, "KEYS *")[0])} >= here
+    assert str(say(fleet, client, f"GET {keys_at(0)[0]}")[0]) == f"MOVED {gone} 10.0.0.2:7000"
+    assert {*cast(list[bytes], say(fleet, client, "KEYS *")[0])} == here - {keys_at(0)[0].encode()}

@@ -1,0 +1,217 @@
+"""Moves of slots when leaders change, and nodes know old tables, at the worst moments."""
+
+from __future__ import annotations
+
+import hiredis
+import pytest
+
+from redraft.cluster.slot_moves import CancelMove, MoveSlots
+from redraft.ids import GroupId
+from redraft.keyspace import library
+from redraft.slots import key_slot, ranges_of
+from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
+from support.shards import finish_moves, fleet_of_four
+
+
+@pytest.fixture
+def fleet() -> Fleet:
+    """Three nodes and four shards; the first leads the first shard, the second all others."""
+    return fleet_of_four()
+
+
+def key_of_second_shard() -> str:
+    return next(key for key in (f"key-{number}" for number in range(100)) if key_slot(key.encode()) // 4096 == 1)
+
+
+def ask_to_move(fleet: Fleet, key: str, to: int) -> None:
+    fleet[3].node.changes.ask(MoveSlots(ranges_of({key_slot(key.encode())}), GroupId(to)), lambda _: None)
+    fleet.settle()
+
+
+def test_a_leader_that_hands_over_while_it_moves_loses_no_write(fleet: Fleet) -> None:
+    key, client = key_of_second_shard(), fleet[3].connect()
+    assert say(fleet, client, f"SET {key} 0") == [b"OK"]
+    ask_to_move(fleet, key, 1)
+    source, heir = fleet[2].node, fleet[3].node
+    source.raft_tick()
+    while not source.moving.progress[1].keys:
+        fleet.tick_all()
+    source.sides[1].leadership.hand_over(source.sides[1].shard.raft, heir.id)
+    source.sides[1].stir()
+    for _ in range(30):
+        client.ask(f"INCR {key}")
+        fleet.tick_all()
+        if not heir.sides[1].serves:
+            for node in (1, 3):
+                fleet[node].clock.ns += 1_000_000
+                fleet[node].node.raft_tick()
+    finish_moves(fleet)
+    assert client.replies() == list(range(1, 31))
+    assert say(fleet, client, f"GET {key}") == [b"30"]
+
+
+def test_who_reads_what_a_node_has_sees_what_it_wrote_itself(fleet: Fleet) -> None:
+    key = key_of_second_shard()
+    client = fleet[3].connect()
+    assert say(fleet, client, "READONLY", f"SET {key} v") == [b"OK", b"OK"]
+    ask_to_move(fleet, key, 1)
+    fleet.cut_between(1, 3)  # the third node does not hear what the first shard gets
+    fleet[2].node.raft_tick()
+    for _ in range(60):
+        client.ask(f"GET {key}")
+        fleet.tick_all()
+    assert set(client.replies()) <= {b"v"}
+    fleet.heal()
+    finish_moves(fleet)
+    assert set(client.replies()) <= {b"v"}
+
+
+def test_a_write_with_a_name_is_done_once_whenever_its_slot_moves(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("redraft.node.migration.chunks.PART_KEYS", 1)
+    key, client = key_of_second_shard(), fleet[3].connect()
+    assert say(fleet, client, *[f"SET {{{key}}}{n} v" for n in range(5)]) == [b"OK"] * 5
+    ask_to_move(fleet, key, 1)
+    fleet[2].node.raft_tick()
+    named = [f"REDRAFT ONCE name-{number} INCR {key}" for number in range(40)]
+    for line in named:
+        client.ask(line)
+        fleet.tick_all()
+    finish_moves(fleet)
+    assert client.replies() == list(range(1, 41))
+    assert say(fleet, client, *named) == list(range(1, 41))
+
+
+def test_a_library_is_loaded_once_while_slots_move(fleet: Fleet) -> None:
+    client = fleet[1].connect()
+    ask_to_move(fleet, key_of_second_shard(), 1)
+    fleet[2].node.raft_tick()
+    for number in range(40):
+        code = f"#!lua name=lib{number}\nredis.register_function('f{number}', function() return 1 end)"
+        client.send(hiredis.pack_command(("FUNCTION", "LOAD", code)))
+        fleet.tick_all()
+    finish_moves(fleet)
+    assert client.replies() == [f"lib{number}".encode() for number in range(40)]
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_a_source_that_has_lost_its_seal_gives_what_the_other_shard_owns(fleet: Fleet, is_cancelled: bool) -> None:
+    """As after `redraft recover` on a node that had less of one shard's log than of the other's."""
+    key, client = key_of_second_shard(), fleet[1].connect()
+    assert say(fleet, client, f"SET {key} old") == [b"OK"]
+    slot, leader = key_slot(key.encode()), fleet[1].node
+    received = [b"RECEIVE", b"1", b"1", b"%d-%d" % (slot, slot), b"0-4095"]
+    owned = [b"OWN", b"1", b"1", b"0", b"%d" % leader.now_ms, library.encode(library.EMPTY)]
+    for argv in ([b"REDRAFT", *received], [b"REDRAFT", *owned]):
+        leader.shard.add_write(None, leader.table.lookup_logged(argv), argv, 0)
+        leader.stir()
+    fleet.settle()
+    ask_to_move(fleet, key, 1)
+    if is_cancelled:
+        leader.changes.ask(CancelMove(1), lambda _: None)
+    finish_moves(fleet)
+    (ended,) = leader.config.table.ended
+    assert ended.end.is_done
+    assert say(fleet, client, f"GET {key}", f"SET {key} new", f"GET {key}", "DBSIZE") == [None, b"OK", b"new", 1]
+
+
+def test_what_a_script_writes_without_naming_the_key_is_not_lost(fleet: Fleet) -> None:
+    key = next(key for key in (f"key-{number}" for number in range(100)) if key_slot(key.encode()) < 4096)
+    client = fleet[1].connect()
+    ask_to_move(fleet, key, 2)
+    fleet[1].node.raft_tick()
+    for number in range(60):
+        client.send(hiredis.pack_command(("EVAL", "return redis.call('SET', ARGV[1], ARGV[2])", 0, key, number)))
+        fleet.tick_all()
+    finish_moves(fleet)
+    done = [number for number, reply in enumerate(client.replies()) if reply == b"OK"]
+    assert 0 < len(done) < 60
+    assert say(fleet, client, f"GET {key}") == [b"%d" % done[-1]]
+
+
+def test_a_transaction_whose_slot_moves_for_too_long_is_over(fleet: Fleet) -> None:
+    key, client, other = key_of_second_shard(), fleet[2].connect(), fleet[2].connect()
+    assert say(fleet, client, "MULTI", f"SET {key} 1") == [b"OK", b"QUEUED"]
+    assert say(fleet, other, "MULTI") == [b"OK"]
+    fleet[2].node.sides[1].shard.closed = frozenset({key_slot(key.encode())})
+    fleet[2].node.follow_slots()
+    assert say(fleet, client, "EXEC", "PING") + say(fleet, other, f"SET {key} 2", "PING", "EXEC", "PING") == []
+    fleet.pass_time(6000)
+    is_moving, pong = client.replies()
+    assert str(is_moving).startswith("CLUSTERDOWN ")
+    assert pong == b"PONG"
+    is_moving, queued, aborted, pong = other.replies()
+    assert "CLUSTERDOWN" in str(is_moving)
+    assert queued == b"QUEUED"
+    assert "EXECABORT" in str(aborted)
+    assert pong == b"PONG"
+
+
+@pytest.mark.parametrize("line", ["INCR {key}", "MULTI|INCR {key}|EXEC", "MGET {key} other"])
+def test_who_wants_to_notice_no_answer_of_the_cluster_is_hung_up_on(fleet: Fleet, line: str) -> None:
+    key, client = key_of_second_shard(), fleet[2].connect()
+    assert say(fleet, client, "CLIENT ON-UNKNOWN-OUTCOME close") == [b"OK"]
+    fleet[2].node.sides[1].shard.closed = frozenset({key_slot(key.encode())})
+    fleet[2].node.follow_slots()
+    say(fleet, client, *line.format(key=key).split("|"))
+    fleet.pass_time(6000)
+    assert client.closed
+
+
+def test_a_transaction_that_cannot_be_passed_on_stays_open_while_its_slot_moves(fleet: Fleet) -> None:
+    """Its slot begins to move while its node cannot reach the leader."""
+    key, client, node = key_of_second_shard(), fleet[1].connect(), fleet[1].node
+    fleet.cut_between(1, 2)
+    assert say(fleet, client, "MULTI", f"SET {key} 1", "EXEC") == [b"OK", b"QUEUED"]
+    assert node.sides[1].forwarding.held
+    node.sides[1].shard.closed = frozenset({key_slot(key.encode())})
+    node.follow_slots()
+    fleet.tick_all()
+    assert not node.sides[1].forwarding.held
+    node.check()
+
+
+@pytest.mark.parametrize(("is_cut", "said"), [(False, "is on its way to another shard"), (True, "no leader was found")])
+def test_who_waits_for_slots_in_vain_is_told_what_is_missing(fleet: Fleet, is_cut: bool, said: str) -> None:
+    key, client = key_of_second_shard(), fleet[1].connect()
+    ask_to_move(fleet, key, 3)
+    fleet[2].node.raft_tick()
+    while not fleet[1].node.slot_map.is_any_shut():
+        fleet.tick_all()
+    fleet.kill(2)  # it leads both shards
+    if is_cut:
+        fleet.kill(3)
+        fleet.pass_time(2000)
+    client.ask(f"GET {key}")
+    for _ in range(200):
+        for node in (1,) if is_cut else (1, 3):
+            fleet[node].clock.ns += 50_000_000
+        fleet[1].node.raft_tick()
+        fleet.tick_all()
+    [error] = client.replies()
+    assert str(error).startswith("CLUSTERDOWN")
+    assert said in str(error)
+
+
+def test_a_leader_whose_table_still_has_a_move_takes_no_write_for_slots_that_have_moved_on(fleet: Fleet) -> None:
+    """The second node brings a slot to the first shard, and hears nothing of the config group from then on. When it
+    comes to lead that shard, the slot is the third one's."""
+    key, behind = key_of_second_shard(), fleet[2].node
+    ask_to_move(fleet, key, 1)
+    assert behind.config.table.moves
+    with deaf(behind.config.raft):
+        finish_moves(fleet)
+        ask_to_move(fleet, key, 3)
+        finish_moves(fleet)
+        first = fleet[1].node.sides[0]
+        first.leadership.hand_over(first.shard.raft, behind.id)
+        first.stir()
+        fleet.pass_time(2 * RAFT_TICK_MS)
+        assert behind.sides[0].serves
+        client = fleet[2].connect()
+        client.ask(f"SET {key} v")
+        fleet.settle()
+    fleet.pass_time(10 * RAFT_TICK_MS)
+    assert client.replies() == [b"OK"]
+    assert say(fleet, fleet[3].connect(), f"GET {key}") == [b"v"]

@@ -1,0 +1,289 @@
+"""Nodes that hold both shards of a move are not sent its keys, and their logs have them all the same."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+
+from redraft.cluster.slot_moves import MoveSlots
+from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId
+from redraft.levels import BULKS
+from redraft.node.migration import chunks, task
+from redraft.node.transport.framing import FrameError
+from redraft.node.transport.outbox import Frame, Request
+from redraft.raft.messages import Entry
+from redraft.slots import key_slot
+from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.shards import WorldOfFew, WorldOfOne, finish_moves, fleet_of_four, know_each_other
+
+KEYS = [key for key in (f"key-{number}" for number in range(200)) if key_slot(key.encode()) // 4096 == 1]
+"""Keys of the second of four shards."""
+SLOTS = ((4096, 8191),)
+TEXT = "a-value-that-nobody-sends"
+
+
+@pytest.fixture(autouse=True)
+def _small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(chunks, "PART_KEYS", 1)
+    monkeypatch.setattr(chunks, "PART_BYTES", 2000)
+
+
+def listen(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch, on_round: Callable[[], None] = lambda: None
+) -> dict[int, int]:
+    """How often each node is sent the text from now on."""
+    sent, tick_all = dict.fromkeys(map(int, fleet.worlds), 0), fleet.tick_all
+
+    def count() -> None:
+        on_round()
+        tick_all()
+        for _, to, data in fleet.frames:
+            sent[to] += data.count(TEXT.encode())
+
+    monkeypatch.setattr(fleet, "tick_all", count)
+    return sent
+
+
+def filled(fleet: Fleet) -> Fleet:
+    assert say(fleet, fleet[3].connect(), *[f"SET {key} {TEXT}" for key in KEYS]) == [b"OK"] * len(KEYS)
+    fleet.pass_time(RAFT_TICK_MS)
+    return fleet
+
+
+def move(fleet: Fleet, to: int = 1) -> None:
+    fleet[3].node.changes.ask(MoveSlots(SLOTS, GroupId(to)), lambda _: None)
+
+
+def log_of(fleet: Fleet, node: int, group: int = 1) -> list[Entry]:
+    log = fleet[node].storages[GroupId(group)].log
+    return log.entries(log.first_index(), Index(log.last_index() + 1), 1 << 30)
+
+
+def expect_moved_at_once(fleet: Fleet) -> None:
+    """The first attempt has brought all keys to all replicas of the first shard."""
+    assert fleet[1].node.config.table.ended[-1].end.attempts == 1
+    assert log_of(fleet, 1) == log_of(fleet, 2) == log_of(fleet, 3)
+    for world in fleet.worlds.values():
+        assert [world.node.shard.keyspace.databases[0].peek(key.encode()) for key in KEYS] == [TEXT.encode()] * len(
+            KEYS
+        )
+
+
+def test_neither_a_split_nor_a_merge_sends_a_value_of_any_kind(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet = Fleet(world=WorldOfOne)
+    fleet.elect()
+    know_each_other(fleet)
+    client, many = fleet[2].connect(), " ".join(f"{number} {TEXT}{number}" for number in range(80))
+    built = [f"SET {{a}}plain {TEXT}", f"SET {{a}}lasts {TEXT} EX 1000", f"SET {{a}}long {TEXT * 300}"]
+    built += [f"HSET {{a}}hash {many}", f"ZADD {{a}}zset {many}", f"RPUSH {{a}}list {many}", f"SADD {{a}}set {TEXT}"]
+    built += [f"XADD {{a}}stream 1-1 {many}", "REDRAFT ONCE name GETSET {a}plain " + TEXT]
+    say(fleet, client, *built)
+    seen = ["MGET {a}plain {a}lasts {a}long", "HGETALL {a}hash", "ZRANGE {a}zset 0 -1", "LRANGE {a}list 0 -1"]
+    seen += [
+        "SMEMBERS {a}set",
+        "XRANGE {a}stream - +",
+        "PEXPIRETIME {a}lasts",
+        "REDRAFT ONCE name GETSET {a}plain " + TEXT,
+    ]
+    before = say(fleet, client, *seen)
+    sent = listen(fleet, monkeypatch)
+    for order, place in (("REDRAFT SPLIT 1", 1), ("REDRAFT MERGE 1 2", 0)):
+        sent.update(dict.fromkeys(sent, 0))
+        say(fleet, client, order)
+        finish_moves(fleet)
+        assert sent == {1: 0, 2: 0, 3: 0}
+        assert [world.node.sides[place].shard.keyspace.databases[0].size for world in fleet.worlds.values()] == [8] * 3
+        assert say(fleet, client, *seen) == before
+
+
+def test_strings_take_no_memory_twice_while_two_shards_of_a_node_have_them() -> None:
+    fleet, key = filled(fleet_of_four()), KEYS[0].encode()
+    before = [world.node.sides[1].shard.keyspace.databases[0].peek(key) for world in fleet.worlds.values()]
+    move(fleet)
+    finish_moves(fleet)
+    for world, value in zip(fleet.worlds.values(), before, strict=True):
+        assert world.node.shard.keyspace.databases[0].peek(key) is value
+
+
+def test_a_start_needs_nothing_of_the_source_whose_keys_are_gone(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet = filled(fleet_of_four())
+    sent = listen(fleet, monkeypatch)
+    move(fleet)
+    finish_moves(fleet)
+    assert sent == {1: 0, 2: 0, 3: 0}
+    source = fleet[3].node.sides[1]
+    source.flusher.run_to_end()
+    assert not source.shard.keyspace.databases[0].size
+    fleet.kill(3)
+    fleet.start(3)
+    fleet.pass_time(5 * RAFT_TICK_MS)
+    expect_moved_at_once(fleet)
+
+
+def test_a_follower_that_has_other_keys_is_sent_them_without_waiting_for_a_heartbeat(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    fleet = filled(fleet_of_four())
+    fleet[3].node.sides[1].shard.keyspace.databases[0].put(KEYS[7].encode(), b"of another moment")
+    sent = listen(fleet, monkeypatch)
+    move(fleet)
+    while not fleet[3].node.abridging.misses:
+        fleet.pass_time(RAFT_TICK_MS)
+    assert log_of(fleet, 3) == log_of(fleet, 1)
+    finish_moves(fleet)
+    expect_moved_at_once(fleet)
+    assert sent[1] == sent[2] == 0 < sent[3] < len(KEYS)
+
+
+def test_keys_that_the_leader_of_the_destination_cannot_make_follow(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet = filled(fleet_of_four())
+    fleet[1].node.sides[1].shard.keyspace.databases[0].delete(KEYS[7].encode())
+    sent = listen(fleet, monkeypatch)
+    move(fleet)
+    finish_moves(fleet)
+    expect_moved_at_once(fleet)
+    assert 0 < sent[1] <= chunks.QUIET_FACTOR
+
+
+def test_a_leader_that_has_none_of_the_keys_is_soon_sent_them_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(chunks, "QUIET_FACTOR", 1)
+    fleet = filled(fleet_of_four())
+    fleet[1].node.sides[1].shard.keyspace.flush_all()
+    move(fleet)
+    finish_moves(fleet)
+    expect_moved_at_once(fleet)
+    assert task.MOST_MISSES <= fleet[1].node.abridging.misses < len(KEYS) // 3
+
+
+def test_a_large_value_of_which_one_portion_is_missed_is_whole() -> None:
+    fleet, key = fleet_of_four(), KEYS[0]
+    say(fleet, fleet[3].connect(), f"SET {key} {TEXT * 600}")
+    fleet.pass_time(RAFT_TICK_MS)
+    other = bytearray(TEXT.encode() * 600)
+    other[3000] = 0
+    fleet[1].node.sides[1].shard.keyspace.databases[0].put(key.encode(), other)
+    move(fleet)
+    finish_moves(fleet)
+    assert b"slot_move_misses:1\r\n" in fleet[1].connect()("INFO", "shards")
+    assert say(fleet, fleet[1].connect(), f"GET {key}") == [TEXT.encode() * 600]
+
+
+def test_only_a_node_that_does_not_hold_the_source_is_sent_the_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet = Fleet(world=WorldOfFew)
+    fleet.pass_time(40 * RAFT_TICK_MS)
+    know_each_other(fleet)
+    filled(fleet)
+    shards = fleet[1].node.config.table.shards
+    (stranger,) = {*shards[GroupId(1)].replicas} - {*shards[GroupId(2)].replicas}
+    sent = listen(fleet, monkeypatch)
+    move(fleet)
+    finish_moves(fleet)
+    assert sent == {node: len(KEYS) if node == stranger else 0 for node in (1, 2, 3)}
+    assert not any(world.node.abridging.misses for world in fleet.worlds.values())
+    assert say(fleet, fleet[3].connect(), f"MGET {' '.join(KEYS)}") == [[TEXT.encode()] * len(KEYS)]
+
+
+def test_writes_of_clients_to_the_destination_do_not_stand_in_the_way(monkeypatch: pytest.MonkeyPatch) -> None:
+    fleet = filled(fleet_of_four())
+    client, carrying, congested = fleet[1].connect(), fleet[2].node.moving.progress, []
+
+    def write() -> None:
+        if any(each.phase == task.COPIES for each in carrying.values()):
+            client.ask("INCR {b}counter")
+
+    def end_batch() -> None:
+        end()
+        congested.append(fleet[1].node.congested())
+
+    end = fleet[1].node.shard.end_batch
+    monkeypatch.setattr(fleet[1].node.shard, "end_batch", end_batch)
+    sent = listen(fleet, monkeypatch, write)
+    move(fleet)
+    finish_moves(fleet)
+    expect_moved_at_once(fleet)
+    assert len(client.replies()) > 5
+    assert sent == {1: 0, 2: 0, 3: 0}
+    assert {*congested} == {False}
+
+
+def test_what_changes_before_the_copy_has_come_to_it_is_brought_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(chunks, "QUIET_FACTOR", 1)
+    fleet = filled(fleet_of_four())
+    client, carrying = fleet[2].connect(), fleet[2].node.moving.progress
+    unchanged = [max(KEYS, key=lambda key: key_slot(key.encode()))]
+
+    def write() -> None:
+        fleet[2].node.sides[1].shard.raft.tell_commit()  # or the others would miss the key
+        if unchanged and any(each.keys for each in carrying.values()):
+            client.ask(f"SETRANGE {unchanged.pop()} 0 a")
+
+    listen(fleet, monkeypatch, write)
+    move(fleet)
+    finish_moves(fleet)
+    assert client.replies() == [len(TEXT)]
+    assert fleet[1].node.config.table.ended[-1].end.keys == len(KEYS)
+
+
+def test_a_cluster_with_an_older_version_moves_keys_as_that_does() -> None:
+    class Older(WorldOfOne):
+        def _open(self) -> None:
+            self.level = BULKS - 1
+            super()._open()
+
+    fleet = Fleet(world=Older)
+    fleet.elect()
+    fleet.pass_time(10 * RAFT_TICK_MS)
+    filled(fleet)
+    assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1 AT 4096") == [[1]]
+    finish_moves(fleet)
+    logged = b"".join(each.data for each in log_of(fleet, 3, 2))
+    assert (b"BULK" in logged, logged.count(TEXT.encode())) == (False, len(KEYS))
+    assert say(fleet, fleet[3].connect(), f"MGET {' '.join(KEYS)}") == [[TEXT.encode()] * len(KEYS)]
+
+
+def test_a_quiet_node_deletes_what_has_left_it_without_waiting_for_its_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("redraft.commands.slot_moves.CLEARED_KEYS", 1)
+    fleet = filled(fleet_of_four())
+    move(fleet)
+    finish_moves(fleet)
+    assert len(KEYS) > 40  # at one key a Raft tick, most would be left
+    assert [world.node.sides[1].shard.keyspace.databases[0].size for world in fleet.worlds.values()] == [0] * 3
+
+
+def test_an_origin_that_cannot_be_read_cuts_the_link() -> None:
+    fleet = fleet_of_four()
+    command = b"*8\r\n$7\r\nREDRAFT\r\n$4\r\nBULK\r\n" + b"$1\r\n1\r\n" * 4 + b"$4\r\nnone\r\n"
+    request = Request(9, 1, 0, 2, command, group=FIRST_SHARD_GROUP, is_internal=True)
+    with pytest.raises(FrameError, match="origin"):
+        fleet[1].node.incoming.receive_frame(NodeId(2), Frame(requests=[request], is_abridged=True))
+
+
+def test_values_that_are_longer_than_they_seem_do_not_make_a_long_entry(monkeypatch: pytest.MonkeyPatch) -> None:
+    """What a collection takes is estimated from some of its members."""
+    monkeypatch.setattr(chunks, "PART_KEYS", 250)
+    monkeypatch.setattr(chunks, "PART_BYTES", 20_000)
+    fleet, long_bytes = fleet_of_four(), 50_000
+    fields = " ".join(f"f{number} {'x' * long_bytes if number == 1 else 'y'}" for number in range(40))
+    say(fleet, fleet[2].connect(), *[f"HSET {key} {fields}" for key in KEYS[:12]])
+    move(fleet)
+    finish_moves(fleet)
+    assert say(fleet, fleet[1].connect(), *[f"HSTRLEN {key} f1" for key in KEYS[:12]]) == [long_bytes] * 12
+    longest = max(len(each.data) for each in log_of(fleet, 1))
+    assert long_bytes < longest < chunks.QUIET_FACTOR * chunks.PART_BYTES + long_bytes
+
+
+def test_a_node_that_has_read_the_source_from_its_image_misses_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Values that have grown take more memory than the same values that were read at once."""
+    monkeypatch.setattr(chunks, "PART_KEYS", 250)
+    fleet = fleet_of_four()
+    say(fleet, fleet[2].connect(), *[f"SADD {key} m{number}" for key in KEYS for number in range(10)])
+    fleet.pass_time(RAFT_TICK_MS)
+    fleet[3].node.sides[1].flusher.run_to_end()
+    fleet.kill(3)
+    fleet.start(3)
+    fleet.pass_time(5 * RAFT_TICK_MS)
+    move(fleet)
+    finish_moves(fleet)
+    assert [world.node.abridging.misses for world in fleet.worlds.values()] == [0] * 3
+    assert say(fleet, fleet[1].connect(), *[f"SCARD {key}" for key in KEYS]) == [10] * len(KEYS)

@@ -1,0 +1,387 @@
+"""Commands that a leader has taken, or is asked for, around the entry that seals slots (`keyspace.ownership`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from unittest import mock
+
+import pytest
+
+from redraft.cluster.slot_moves import EndMove, MoveSlots
+from redraft.ids import GroupId, NodeId
+from redraft.keyspace import library
+from redraft.node.shards.context import Side
+from redraft.node.transport.outbox import Answer, Frame, Request
+from redraft.shard.entry import pack
+from redraft.slots import key_slot
+from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
+from support.processes import ReplyError
+from support.shards import WorldOfFew, WorldOfOne, finish_moves, fleet_of_four, know_each_other
+from support.world import Client
+
+KEY, OTHER = [key for key in (f"key-{number}" for number in range(24)) if key_slot(key.encode()) < 4096][:2]
+"""Keys of the first of four shards."""
+SLOT = key_slot(KEY.encode())
+SLOTS = b"%d-%d" % (SLOT, SLOT)
+MOVE = MoveSlots(((SLOT, SLOT),), GroupId(2))
+
+
+@pytest.fixture
+def apart() -> Fleet:
+    """Four nodes; the first shard is on the first two, the second on the others. Nodes 1 and 3 lead them."""
+    fleet = Fleet(4, world=WorldOfFew, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet[1].node.config.raft.campaign()
+    for place, node in enumerate((1, 3, 2, 4)):
+        fleet[node].node.sides[place].shard.raft.campaign()
+        fleet[node].node.sides[place].stir()
+    know_each_other(fleet)
+    return fleet
+
+
+def put(side: Side, *words: bytes) -> None:
+    """Put an internal command into the batch of a shard's leader."""
+    argv = [b"REDRAFT", *words]
+    side.shard.add_write(None, side.table.lookup_logged(argv), argv, 0)
+    side.stir()
+
+
+@contextmanager
+def applying_nothing(side: Side) -> Iterator[None]:
+    log = side.shard.raft._log
+    with (
+        mock.patch.object(log, "take_committed", return_value=[]),
+        mock.patch.object(log, "has_output", log.has_unstable),
+    ):
+        yield
+
+
+def answer_of_a_late_heir(*commands: tuple[bytes, ...]) -> Answer:
+    """What a new leader answers to a request of an old epoch, which it takes before it has applied a seal."""
+    fleet = fleet_of_four()
+    heir = fleet[3].node
+    with applying_nothing(heir):
+        fleet[1].node.changes.ask(MOVE, lambda _: None)
+        fleet.pass_time(10 * RAFT_TICK_MS)
+        fleet[1].node.leadership.hand_over(fleet[1].node.shard.raft, heir.id)
+        fleet.settle()
+        by_old_map = Request(99, 1, 0, 2, b"".join(map(pack, commands)), epoch=1)
+        heir.incoming.receive_frame(NodeId(2), Frame(requests=[by_old_map]))
+        assert heir.forwarding.held or heir.reads.gathered
+    with mock.patch.object(heir.peers, "send_answer") as send_answer:
+        fleet.pass_time(2 * RAFT_TICK_MS)
+    heir.check()
+    answer: Answer
+    (answer,) = (call.args[1] for call in send_answer.call_args_list if call.args[1].session == 99)
+    return answer
+
+
+@pytest.mark.parametrize("name", [b"DBSIZE", b"FLUSHALL"])
+def test_a_new_leader_refuses_a_share_for_all_slots_that_it_took_before_it_had_applied_a_seal(name: bytes) -> None:
+    """The other shard may have done its share before it had the slot, and the sender knows nothing of the move."""
+    assert answer_of_a_late_heir((name,)).refused
+
+
+def test_a_command_for_all_slots_fails_where_those_before_it_in_its_request_are_done() -> None:
+    answer = answer_of_a_late_heir((b"INCR", OTHER.encode()), (b"FLUSHALL",), (b"INCR", OTHER.encode()))
+    first, error, last = answer.data.splitlines()
+    assert (first, error.split()[0], last) == (b":1", b"-CLUSTERDOWN", b":2")
+
+
+def test_a_transaction_does_not_flush_one_half_of_a_shard_that_was_split_before_its_exec() -> None:
+    fleet = Fleet(world=WorldOfOne)
+    fleet.elect()
+    know_each_other(fleet)
+    client = fleet[1].connect()
+    assert say(fleet, client, f"SET {KEY} v", "MULTI", "FLUSHALL") == [b"OK", b"OK", b"QUEUED"]
+    say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1")
+    finish_moves(fleet)
+    error, value = say(fleet, client, "EXEC", f"GET {KEY}")
+    assert (str(error).split()[0], value) == ("CROSSSLOT", b"v")
+
+
+def test_a_key_stays_watched_when_a_seal_that_is_undone_ends_a_wait_of_its_guest(apart: Fleet) -> None:
+    """The client's node has no replica of the shard, so its map of slots never changes."""
+    client, leader = apart[3].connect(), apart[1].node
+    assert say(apart, client, f"WATCH {OTHER}") + say(apart, client, f"BLPOP {KEY} 0") == [b"OK"]
+    put(leader, b"SEAL", b"1", SLOTS, b"0-4095")
+    apart.settle()
+    put(leader, b"UNSEAL", b"1")
+    apart.pass_time(2 * RAFT_TICK_MS)
+    assert say(apart, apart[1].connect(), f"SET {OTHER} changed", f"RPUSH {KEY} element") == [b"OK", 1]
+    assert client.replies() == [[KEY.encode(), b"element"]]
+    assert say(apart, client, "MULTI", f"SET {OTHER} mine", "EXEC") == [b"OK", b"QUEUED", None]
+
+
+def test_a_source_that_repeats_a_lost_seal_logs_no_write_behind_it(apart: Fleet) -> None:
+    source, destination = apart[1].node, apart[3].node.sides[1]
+    put(destination, b"RECEIVE", b"1", b"1", SLOTS, b"4096-8191")
+    put(destination, b"OWN", b"1", b"1", b"0", b"0", library.encode(library.EMPTY))
+    source.changes.ask(MOVE, lambda _: None)
+    apart.settle()
+    client = apart[1].connect()
+    with applying_nothing(source):
+        last_index = source.shard.raft._log.last_index
+        apart.pass_time(2 * RAFT_TICK_MS)
+        assert source.shard.raft._log.last_index > last_index
+        assert say(apart, client, f"SET {KEY} v") == []
+    finish_moves(apart)
+    assert client.replies() + say(apart, client, f"GET {KEY}") == [b"OK", b"v"]
+
+
+def test_slots_are_shut_until_the_seal_of_a_move_that_is_over_is_undone() -> None:
+    """A former leader has ended the move as cancelled, while its successor sealed. The write behind the seal stays."""
+    fleet = fleet_of_four()
+    source, client = fleet[1].node, fleet[1].connect()
+    source.changes.ask(MOVE, lambda _: None)
+    fleet.settle()
+    source.changes.ask(EndMove(1, is_done=False), lambda _: None)
+    fleet.settle()
+    put(source, b"SEAL", b"1", SLOTS, b"0-4095")
+    assert say(fleet, client, f"SET {KEY} v") == [b"OK"]
+    assert source.shard.keyspace.hidden() == {SLOT}
+    client.ask("DBSIZE", f"GET {KEY}")
+    fleet.settle()
+    fleet.pass_time(10 * RAFT_TICK_MS)
+    assert client.replies() == [1, b"v"]
+
+
+def move_during_a_pause(fleet: Fleet, *asked: tuple[Client, str], moves: Sequence[MoveSlots] = (MOVE,)) -> None:
+    """Clients send pipelines, with commas between the commands. Their guests wait at node 1 while slots move."""
+    fleet[1].node.pause.begin(60_000, writes_only=False)
+    for client, pipeline in asked:
+        assert say(fleet, client, *pipeline.split(",")) == []
+    for move in moves:
+        fleet[1].node.changes.ask(move, lambda _: None)
+        finish_moves(fleet)
+    fleet[1].node.pause.end()
+    fleet.pass_time(2 * RAFT_TICK_MS)
+
+
+def test_the_commands_of_a_guest_follow_their_keys_behind_a_watch_too() -> None:
+    fleet = fleet_of_four()
+    client = fleet[3].connect()
+    move_during_a_pause(fleet, (client, f"WATCH {OTHER},INCR {KEY},INCR {OTHER},INCR {KEY}"))
+    assert client.replies() + say(fleet, client, f"GET {KEY}") == [b"OK", 1, 1, 2, b"2"]
+
+
+def test_a_guest_stays_with_its_shard_when_it_watches_a_key_that_has_left() -> None:
+    fleet = fleet_of_four()
+    client = fleet[3].connect()
+    move_during_a_pause(fleet, (client, f"WATCH {KEY},INCR {OTHER}"))
+    assert client.replies() + say(fleet, client, f"GET {OTHER}") == [b"OK", 1, b"1"]
+    assert say(fleet, client, "MULTI", f"INCR {KEY}", "EXEC") == [b"OK", b"QUEUED", None]
+
+
+@pytest.mark.parametrize(
+    ("pipeline", "outcome", "value"),
+    [
+        (f"MULTI,INCR {KEY},EXEC", "[1]", b"1"),
+        (f"MULTI,INCR {KEY},INCR {OTHER},EXEC", "CROSSSLOT", None),
+    ],
+)
+def test_a_paused_transaction_of_a_guest_follows_its_keys(pipeline: str, outcome: str, value: bytes | None) -> None:
+    fleet = fleet_of_four()
+    client = fleet[3].connect()
+    *queued, last = pipeline.split(",")
+    say(fleet, client, *queued)
+    move_during_a_pause(fleet, (client, last))
+    assert str(*client.replies()).startswith(outcome)
+    assert say(fleet, client, f"GET {KEY}") == [value]
+
+
+def test_a_paused_transaction_of_a_guest_fails_when_its_watched_key_has_left() -> None:
+    fleet = fleet_of_four()
+    client = fleet[3].connect()
+    say(fleet, client, f"WATCH {KEY}", "MULTI", f"INCR {KEY}")
+    move_during_a_pause(fleet, (client, "EXEC"))
+    assert client.replies() + say(fleet, client, f"GET {KEY}") == [None, None]
+
+
+def test_guests_of_two_shards_are_both_answered_when_their_keys_have_gone_to_a_third() -> None:
+    fleet = fleet_of_four()
+    last = fleet[2].node.sides[3]
+    last.leadership.hand_over(last.shard.raft, NodeId(1))
+    last.stir()
+    fleet.pass_time(2 * RAFT_TICK_MS)
+    far = next(key for key in map(str, range(24)) if key_slot(key.encode()) >= 3 * 4096)
+    far_move = MoveSlots(((key_slot(far.encode()),) * 2,), MOVE.to)
+    one, other = fleet[3].connect(), fleet[3].connect()
+    move_during_a_pause(fleet, (one, f"INCR {KEY}"), (other, f"INCRBY {far} 7"), moves=(MOVE, far_move))
+    assert (one.replies(), other.replies()) == ([1], [7])
+
+
+@pytest.mark.parametrize("node", [1, 3])
+def test_a_wait_ends_with_the_seal_of_the_slot_that_its_element_would_go_to(node: int) -> None:
+    fleet = fleet_of_four()
+    waiting, client = fleet[node].connect(), fleet[1].connect()
+    assert say(fleet, waiting, f"BLMOVE {OTHER} {KEY} LEFT LEFT 0") == []
+    fleet[1].node.changes.ask(MOVE, lambda _: None)
+    finish_moves(fleet)
+    assert say(fleet, client, f"RPUSH {OTHER} element", f"LLEN {OTHER}", f"LLEN {KEY}") == [1, 1, 0]
+    assert str(*waiting.replies()).startswith("CROSSSLOT")
+
+
+def test_a_client_may_watch_a_key_that_has_left_while_its_old_copy_is_not_deleted_yet() -> None:
+    """It has watched another key before the move, so its node asks the same shard again."""
+    fleet = fleet_of_four()
+    client = fleet[3].connect()
+    assert say(fleet, client, f"WATCH {OTHER}") == [b"OK"]
+    with mock.patch.object(fleet[1].node.moving, "_clear"):
+        fleet[1].node.changes.ask(MOVE, lambda _: None)
+        finish_moves(fleet)
+        assert say(fleet, client, f"WATCH {KEY}", "MULTI", f"SET {KEY} v", "EXEC") == [b"OK", b"OK", b"QUEUED", None]
+
+
+def test_no_element_is_lost_when_a_pop_has_waited_for_a_move_and_the_source_gets_another_leader() -> None:
+    """The client's node reads in the source's log what has become of a wait, so the wait must begin in no other."""
+    fleet = fleet_of_four()
+    source, waiting, pushing = fleet[1].node, fleet[3].connect(), fleet[2].connect()
+    move_during_a_pause(fleet, (waiting, f"BLPOP {KEY} 0"))
+    source.leadership.hand_over(source.shard.raft, NodeId(3))
+    source.stir()
+    assert say(fleet, pushing, f"RPUSH {KEY} element") == [1]
+    fleet.pass_time(2 * RAFT_TICK_MS)
+    assert say(fleet, pushing, f"LLEN {KEY}") == [0]
+    assert waiting.replies() == [[KEY.encode(), b"element"]]
+
+
+def test_a_client_is_cut_off_for_a_lost_write_while_its_next_command_waits_for_a_slot() -> None:
+    """A timer gives the write up as a tick begins, and Raft's clock ticks before the connection is closed."""
+    fleet = fleet_of_four()
+    node, client = fleet[1].node, fleet[1].connect()
+    node.settings.on_unknown_outcome = "close"
+    node.shard.closed |= {SLOT}
+    node.follow_slots()
+    fleet.cut(1)
+    assert say(fleet, client, f"SET {OTHER} v") == []
+    while node.shard.raft.leader is not None:
+        fleet.pass_time(RAFT_TICK_MS)
+    assert say(fleet, client, f"GET {KEY}") == []
+    fleet[1].clock.ns += 60_000_000_000
+    node.begin_tick()
+    node.raft_tick()
+    fleet[1].tick()
+    assert (client.closed, client.replies()) == (True, [])
+
+
+@pytest.mark.parametrize("node", [2, 4])
+def test_a_read_that_waits_misses_no_entry_when_its_stream_moves(apart: Fleet, node: int) -> None:
+    """Node 4 has no replica of the source. The entry comes before the source's leader can begin the wait again."""
+    waiting, adding = apart[node].connect(), apart[3].connect()
+    say(apart, adding, f"XADD {KEY} 1-1 old v")
+    assert say(apart, waiting, f"XREAD BLOCK 0 STREAMS {KEY} $") == []
+    apart[1].node.pause.begin(60_000, writes_only=False)
+    apart[1].node.changes.ask(MOVE, lambda _: None)
+    finish_moves(apart)
+    assert say(apart, adding, f"XADD {KEY} 2-1 new v") == [b"2-1"]
+    apart[1].node.pause.end()
+    apart.pass_time(2 * RAFT_TICK_MS)
+    assert waiting.replies() == [[[KEY.encode(), [[b"2-1", [b"new", b"v"]]]]]]
+
+
+@pytest.mark.parametrize("pipeline", [f"SET {KEY} new", f"SET {KEY} new,GET {OTHER}"], ids=["bundle", "request"])
+@pytest.mark.parametrize("knows_of_move", [False, True])
+def test_a_readonly_client_sees_its_write_that_has_followed_its_key(pipeline: str, knows_of_move: bool) -> None:
+    """Its node has not applied the write, and perhaps not even the seal."""
+    fleet = fleet_of_four()
+    node, client = fleet[3].node, fleet[3].connect()
+    say(fleet, client, "READONLY", f"SET {KEY} old")
+    fleet[1].node.pause.begin(60_000, writes_only=False)
+    client.ask(*pipeline.split(","))
+    fleet.settle()
+    with ExitStack() as lag:
+        if not knows_of_move:
+            lag.enter_context(applying_nothing(node))
+            lag.enter_context(applying_nothing(node.sides[1]))
+            lag.enter_context(deaf(node.config.raft))
+        fleet[1].node.changes.ask(MOVE, lambda _: None)
+        finish_moves(fleet)
+        if knows_of_move:
+            lag.enter_context(applying_nothing(node.sides[1]))
+        fleet[1].node.pause.end()
+        fleet.settle()
+        assert client.replies()[0] == b"OK"
+        client.ask(f"GET {KEY}")
+        fleet.settle()
+    fleet.pass_time(10 * RAFT_TICK_MS)
+    assert client.replies() == [b"new"]
+
+
+def test_a_sort_by_way_of_a_node_that_knows_of_no_split_takes_no_key_that_has_left_for_missing() -> None:
+    fleet = Fleet(world=WorldOfOne)
+    fleet.elect()
+    know_each_other(fleet)
+    client, sorting = fleet[1].connect(), fleet[3].connect()
+    far = next(key for key in map(str, range(24)) if key_slot(key.encode()) >= 8192)
+    say(fleet, client, f"RPUSH {KEY} {far}", f"SET {far} value")
+    with deaf(fleet[3].node.config.raft), applying_nothing(fleet[3].node):
+        say(fleet, client, "REDRAFT SPLIT 1")
+        finish_moves(fleet)
+        assert say(fleet, sorting, f"SORT {KEY} GET * STORE {OTHER}") == []
+    fleet.pass_time(10 * RAFT_TICK_MS)
+    assert str(*sorting.replies()).startswith("CROSSSLOT")
+
+
+UNBLOCKED = ReplyError("UNBLOCKED client unblocked via CLIENT UNBLOCK")
+
+
+def seal(fleet: Fleet) -> None:
+    """The first shard's leader shuts the slot, and puts the seal into its batch. The move goes no further."""
+    source = fleet[1].node
+    source.shard.closed |= {SLOT}
+    source.follow_slots()
+    put(source, b"SEAL", b"1", SLOTS, b"0-4095")
+
+
+def unseal(fleet: Fleet) -> None:
+    source = fleet[1].node
+    put(source, b"UNSEAL", b"1")
+    source.shard.closed -= {SLOT}
+    source.follow_slots()
+    fleet.pass_time(2 * RAFT_TICK_MS)
+
+
+@pytest.mark.parametrize("node", [1, 3])
+@pytest.mark.parametrize("line", [f"BLPOP {KEY} 0", f"XREAD BLOCK 0 STREAMS {KEY} $"])
+@pytest.mark.parametrize(("reason", "reply"), [("TIMEOUT", None), ("ERROR", UNBLOCKED)])
+def test_a_client_is_unblocked_while_its_slot_is_shut(node: int, line: str, reason: str, reply: object) -> None:
+    fleet = fleet_of_four()
+    waiting, other = fleet[node].connect(), fleet[node].connect()
+    assert say(fleet, waiting, line, "PING") == []
+    seal(fleet)
+    fleet.settle()
+    assert say(fleet, other, f"CLIENT UNBLOCK {waiting.id} {reason}") == [1]
+    assert waiting.replies() == [reply, b"PONG"]
+    unseal(fleet)
+    assert say(fleet, other, f"RPUSH {KEY} element", f"LLEN {KEY}") == [1, 1]
+    assert waiting.replies() == []
+
+
+def test_a_client_is_unblocked_while_the_seal_of_its_slot_is_on_its_way() -> None:
+    """An entry behind the seal would find no wait to end."""
+    fleet = fleet_of_four()
+    waiting, other = fleet[1].connect(), fleet[1].connect()
+    assert say(fleet, waiting, f"BLPOP {KEY} 0") == []
+    seal(fleet)
+    assert say(fleet, other, f"CLIENT UNBLOCK {waiting.id}") == [1]
+    assert waiting.replies() == [None]
+
+
+def test_an_xread_is_unblocked_at_the_leader_for_a_node_without_the_shard_while_its_slot_is_shut(apart: Fleet) -> None:
+    waiting, other = apart[4].connect(), apart[4].connect()
+    assert say(apart, waiting, f"XREAD BLOCK 0 STREAMS {KEY} $") == []
+    seal(apart)
+    apart.settle()
+    assert say(apart, other, f"CLIENT UNBLOCK {waiting.id}") == [1]
+    assert waiting.replies() == [None]
+
+
+@pytest.mark.parametrize("lines", [[f"GET {KEY}"], ["MULTI", f"BLPOP {KEY} 0"]])
+def test_there_is_nothing_to_unblock_in_a_client_that_only_waits_for_a_slot(lines: list[str]) -> None:
+    fleet = fleet_of_four()
+    waiting, other = fleet[1].connect(), fleet[1].connect()
+    seal(fleet)
+    assert len(say(fleet, waiting, *lines)) == len(lines) - 1
+    assert say(fleet, other, f"CLIENT UNBLOCK {waiting.id}") == [0]
+    assert waiting.replies() == []

@@ -1,0 +1,330 @@
+"""Shards are divided and merged while clients use them: a cluster of one shard becomes one of many, and one again."""
+
+from __future__ import annotations
+
+import logging
+
+import hiredis
+import pytest
+from msgspec import structs
+
+from redraft.cluster.changes import Found, Survive
+from redraft.cluster.metadata_group import encode_proposal
+from redraft.cluster.records import NodeRecord
+from redraft.cluster.slot_moves import MoveSlots, RefusedError, SplitShard
+from redraft.cluster.table import Table
+from redraft.ids import NO_NODE, GroupId, NodeId
+from redraft.levels import FRESH_PLANS, MOVES
+from redraft.node.placement import auto_split
+from redraft.node.placement.auto_split import BUSY_LOOKS
+from redraft.slots import SlotRanges, key_slot
+from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.shards import WorldOfOne, know_each_other
+
+KEYS = [f"key-{number}" for number in range(40)]
+
+
+LOOK_TICKS = 20
+
+
+@pytest.fixture
+def fleet(monkeypatch: pytest.MonkeyPatch) -> Fleet:
+    """Three nodes that look at the load every two seconds."""
+    monkeypatch.setattr(auto_split, "LOOK_TICKS", LOOK_TICKS)
+    fleet = Fleet(world=WorldOfOne)
+    fleet.elect()
+    know_each_other(fleet)
+    return fleet
+
+
+def finish(fleet: Fleet) -> None:
+    """Until no slot is on its way, and nothing is left to be deleted."""
+    for _ in range(200):
+        fleet.pass_time(RAFT_TICK_MS)
+        hidden = [side.shard.keyspace.hidden() for world in fleet.worlds.values() for side in world.node.sides]
+        if not fleet[1].node.config.table.moves and not any(hidden):
+            return
+    raise AssertionError("a move has no end")
+
+
+def owners(fleet: Fleet) -> list[int]:
+    """How many slots each shard has."""
+    shards = fleet[1].node.config.table.shards.values()
+    return [sum(last + 1 - first for first, last in shard.slots) for shard in shards]
+
+
+def test_one_shard_becomes_four_and_one_again(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
+    client = fleet[2].connect()
+    assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
+    assert say(fleet, client, "REDRAFT SPLIT 1 INTO 4") == [[1, 2, 3]]
+    finish(fleet)
+    assert owners(fleet) == [4096] * 4
+    for node in (1, 2, 3):
+        assert [len(side.shard.keyspace.databases[0]) > 0 for side in fleet[node].node.sides] == [True] * 4
+        assert say(fleet, fleet[node].connect(), *[f"GET {key}" for key in KEYS], "DBSIZE") == [b"v"] * 40 + [40]
+    for emptied in (2, 3, 4):
+        assert say(fleet, client, f"REDRAFT MERGE 1 {emptied}") != [[]]
+    finish(fleet)
+    assert owners(fleet) == [16384, 0, 0, 0]
+    assert say(fleet, client, *[f"INCR {key}-n" for key in KEYS], "DBSIZE") == [1] * 40 + [80]
+    assert say(fleet, client, "REDRAFT SPLIT 1") != [[]]  # who has no slots gets them
+    finish(fleet)
+    assert owners(fleet) == [8192, 8192, 0, 0]
+    assert [record.getMessage() for record in caplog.records if record.levelno >= logging.WARNING] == []
+
+
+def test_who_was_away_and_who_starts_again_has_the_new_shards(fleet: Fleet) -> None:
+    client = fleet[1].connect()
+    assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
+    fleet.kill(3)
+    assert say(fleet, client, "REDRAFT SPLIT 1 INTO 3") == [[1, 2]]
+    finish_without(fleet, 3)
+    fleet.start(3)
+    fleet.pass_time(40 * RAFT_TICK_MS)
+    fleet.kill(2)
+    fleet.start(2)
+    fleet.pass_time(40 * RAFT_TICK_MS)
+    for node in (1, 2, 3):
+        sides = fleet[node].node.sides
+        assert len(sides) == 3
+        assert sum(len(side.shard.keyspace.databases[0]) for side in sides) == len(KEYS)
+        assert say(fleet, fleet[node].connect(), *[f"GET {key}" for key in KEYS]) == [b"v"] * len(KEYS)
+
+
+def test_who_was_away_when_a_shard_was_made_keeps_it_going_though_another_is_gone_for_good(fleet: Fleet) -> None:
+    """Node 1 alone could say whether node 3 has ever had a log of the new shard, and will never say anything."""
+    client = fleet[2].connect()
+    assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
+    fleet.kill(3)
+    assert say(fleet, client, "REDRAFT SPLIT 1") == [[1]]
+    finish_without(fleet, 3)
+    fleet.kill(1)
+    fleet.start(3)
+    fleet.pass_time(10_000)
+    assert [[side.serves for side in fleet[node].node.sides] for node in (2, 3)] == [[True, True], [False, False]]
+    assert say(fleet, fleet[3].connect(), *[f"GET {key}" for key in KEYS]) == [b"v"] * len(KEYS)
+
+
+def test_a_node_that_has_caught_up_after_a_restore_does_not_doubt_shards_that_are_made_later(fleet: Fleet) -> None:
+    fleet[3].born_ns = 1
+    for _ in range(2):  # at its second start its directory is a copy
+        fleet.kill(3)
+        fleet[3].born_ns += 1
+        fleet.start(3)
+        fleet.pass_time(2000)
+    client = fleet[2].connect()
+    assert say(fleet, client, *[f"SET {key} v" for key in KEYS]) == [b"OK"] * len(KEYS)
+    fleet.kill(3)
+    assert say(fleet, client, "REDRAFT SPLIT 1") == [[1]]
+    finish_without(fleet, 3)
+    fleet.kill(1)
+    fleet.start(3)
+    fleet.pass_time(10_000)
+    assert say(fleet, fleet[3].connect(), *[f"GET {key}" for key in KEYS]) == [b"v"] * len(KEYS)
+
+
+def test_a_split_that_is_asked_for_again_and_again_is_logged_once(fleet: Fleet) -> None:
+    """A node asks until it sees the entry itself, also of the next leader."""
+    fleet[3].connect().ask("REDRAFT SPLIT 1")
+    fleet.tick_all()
+    (asked,) = fleet[3].node.changes._undecided.values()
+    for _ in range(2):
+        fleet[1].node.config.propose(asked.proposal)
+    finish(fleet)
+    fleet.kill(1)
+    fleet.pass_time(5000)
+    assert [fleet[node].node.config.propose(asked.proposal) for node in (2, 3)].count(True) == 1
+    fleet.settle()
+    log = fleet[2].config_log
+    logged = [each.data for each in log.entries(log.first_index(), log.last_index() + 1, 1 << 30)]
+    assert logged.count(encode_proposal(asked.proposal)) == 1
+
+
+@pytest.mark.parametrize("line", ["GET", "INCR"])
+def test_what_a_node_was_asked_before_it_hears_of_new_shards_goes_where_the_keys_are(fleet: Fleet, line: str) -> None:
+    client = fleet[1].connect()
+    assert say(fleet, client, *[f"SET {key} 5" for key in KEYS]) == [b"OK"] * len(KEYS)
+    fleet.cut(3)
+    assert say(fleet, client, "REDRAFT SPLIT 1 INTO 3") == [[1, 2]]
+    finish_without(fleet, 3)
+    clients = [fleet[3].connect() for _ in KEYS]
+    for each, key in zip(clients, KEYS, strict=True):
+        each.ask(f"{line} {key}")
+    fleet.heal()
+    fleet.pass_time(60 * RAFT_TICK_MS)
+    assert [each.replies() for each in clients] == [[b"5" if line == "GET" else 6]] * len(KEYS)
+
+
+def finish_without(fleet: Fleet, gone: int) -> None:
+    for _ in range(200):
+        fleet.pass_time(RAFT_TICK_MS)
+        if not fleet[1].node.config.table.moves:
+            fleet.pass_time(10 * RAFT_TICK_MS)
+            return
+    raise AssertionError(f"a move has no end without node {gone}")
+
+
+def test_scripts_and_functions_are_known_to_new_shards(fleet: Fleet) -> None:
+    client = fleet[1].connect()
+    client.send(hiredis.pack_command(("SCRIPT", "LOAD", "return redis.call('INCR', KEYS[1])")))
+    fleet.settle()
+    (name,) = client.replies()
+    assert say(fleet, client, "REDRAFT SPLIT 1 INTO 4") == [[1, 2, 3]]
+    finish(fleet)
+    assert say(fleet, client, *[f"EVALSHA {name.decode()} 1 {key}" for key in KEYS]) == [1] * len(KEYS)
+
+
+def test_commands_of_new_shards_are_treated_as_those_of_the_first(fleet: Fleet) -> None:
+    """What DEBUG and CONFIG SET have said before there were others holds for them, too."""
+    clients = [fleet[node].connect() for node in (1, 2, 3)]
+    for client in clients:
+        settings = "slowlog-log-slower-than 0 cluster-slot-stats-enabled yes"
+        assert say(fleet, client, "DEBUG SET-DISABLE-DENY-SCRIPTS 1", f"CONFIG SET {settings}") == [b"OK"] * 2
+    assert say(fleet, clients[0], "REDRAFT SPLIT 1 INTO 4") == [[1, 2, 3]]
+    finish(fleet)
+    for key in KEYS:
+        clients[0].send(hiredis.pack_command(("EVAL", "return redis.call('CONFIG', 'GET', 'timeout')", 1, key)))
+    fleet.settle()
+    assert clients[0].replies() == [[b"timeout", b"0"]] * len(KEYS)
+    say(fleet, clients[0], *[f"GET {key}" for key in KEYS])
+    slow, counted = set(), set()
+    for client in clients:
+        entries, figures = say(fleet, client, "SLOWLOG GET -1", "CLUSTER SLOT-STATS ORDERBY network-bytes-in LIMIT 100")
+        slow |= {entry[3][1].decode() for entry in entries if entry[3][0] == b"GET"}
+        counted |= {slot for slot, stats in figures if stats[-3] > 0}
+    assert slow == set(KEYS)
+    assert counted >= {key_slot(key.encode()) for key in KEYS}
+
+
+def test_a_split_that_is_said_twice_is_made_once(fleet: Fleet) -> None:
+    """Whoever was not answered says it again, to another node."""
+    assert say(fleet, fleet[2].connect(), "REDRAFT SPLIT 1 AFTER 0") == [[1]]
+    finish(fleet)
+    for node in (1, 3):
+        assert say(fleet, fleet[node].connect(), "REDRAFT SPLIT 1 AFTER 0") == [[1]]
+    assert owners(fleet) == [8192, 8192]
+    (reply,) = say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1 INTO 3 AFTER 0")
+    assert str(reply) == "ERR slots have begun to move meanwhile: look again, and say it again"
+    for _ in range(2):
+        assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1 INTO 2 AGAIN AFTER 1") == [[2]]
+        finish(fleet)
+    assert owners(fleet) == [4096, 8192, 4096]
+
+
+def test_what_cannot_be_divided_is_refused_in_words(fleet: Fleet) -> None:
+    client = fleet[1].connect()
+    for line, text in {
+        "REDRAFT SPLIT 7": "there is no shard 7",
+        "REDRAFT SPLIT 1 INTO 1": "a shard is divided into 2 parts or more",
+        "REDRAFT SPLIT 7 INTO 4": "there is no shard 7",
+        "REDRAFT SPLIT 7 AT 9": "there is no shard 7",
+        "REDRAFT SPLIT 1 AT 0": "slot 0 does not divide the slots of shard 1",
+        "REDRAFT SPLIT 1 IN 3": "say REDRAFT SPLIT",
+        "REDRAFT MERGE 1 1": "shard 1 cannot be merged into itself",
+        "REDRAFT MERGE 1 9": "there is no shard 9",
+    }.items():
+        (reply,) = say(fleet, client, line)
+        assert text in str(reply)
+    assert fleet[1].node.shard.raft.leader_id != NO_NODE
+
+
+def test_the_last_node_of_a_cluster_begins_a_new_shard_alone(fleet: Fleet) -> None:
+    """As after `redraft recover` on a node that had heard of a shard, and not made it yet."""
+    fleet.kill(2)
+    fleet.kill(3)
+    node = fleet[1].node
+    table = node.config.table.after(SplitShard(GroupId(1), (((0, 99),),), 0)).after(Survive(node.id))
+    node.config.tables.append(table)
+    node.follow_slots()
+    fleet.pass_time(2 * RAFT_TICK_MS)
+    assert node.sides[1].shard.raft.leader is not None
+
+
+def test_a_shard_that_has_grown_too_large_is_divided_until_all_are_small(fleet: Fleet) -> None:
+    client = fleet[1].connect()
+    assert say(fleet, client, *[f"SET {key} {'v' * 5000}" for key in KEYS]) == [b"OK"] * len(KEYS)
+    fleet.pass_time(2 * LOOK_TICKS * RAFT_TICK_MS)
+    assert owners(fleet) == [16384]
+    for world in fleet.worlds.values():
+        world.node.settings.auto_split = 120_000  # the keys take 200,000
+    fleet.pass_time(4 * LOOK_TICKS * RAFT_TICK_MS)
+    assert owners(fleet) == [8192, 8192]
+    fleet.pass_time(4 * LOOK_TICKS * RAFT_TICK_MS)
+    assert owners(fleet) == [8192, 8192]
+    assert say(fleet, client, "DBSIZE") == [len(KEYS)]
+
+
+def test_a_shard_is_not_divided_again_for_the_keys_that_have_left_and_are_not_deleted_yet(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("redraft.node.migration.manager.Moving._clear", lambda _: None)  # as if there were very many
+    say(fleet, fleet[1].connect(), "MSET " + " ".join(f"key-{number} {'v' * 500}" for number in range(400)))
+    for world in fleet.worlds.values():
+        world.node.settings.auto_split = world.node.shard.keyspace.memory_bytes() * 2 // 3
+    fleet.pass_time(3 * LOOK_TICKS * RAFT_TICK_MS)
+    assert fleet[1].node.shard.keyspace.hidden()
+    assert owners(fleet) == [8192, 8192]
+
+
+def ask_for(fleet: Fleet, keys: list[str], looks: int) -> None:
+    """Have clients ask for keys again and again, for so many looks at the load. Each command takes some time."""
+    for world in fleet.worlds.values():
+        world.clock.look_ns = 1000
+    client = fleet[1].connect()
+    for _ in range(looks * LOOK_TICKS):
+        assert say(fleet, client, *[f"INCR {key}" for key in keys])[-1]
+        fleet.pass_time(RAFT_TICK_MS)
+
+
+def test_a_shard_that_has_too_much_to_do_is_divided_where_half_of_it_is_on_either_side(fleet: Fleet) -> None:
+    for world in fleet.worlds.values():
+        world.node.settings.auto_split_load = 10 * len(KEYS)  # half of what is asked for
+    keys = [key for key in KEYS if key_slot(key.encode()) < 6000]
+    ask_for(fleet, KEYS, BUSY_LOOKS - 2)
+    assert owners(fleet) == [16384], "it does not last yet"
+    fleet.pass_time(2 * LOOK_TICKS * RAFT_TICK_MS)
+    for world in fleet.worlds.values():
+        world.node.settings.auto_split_load = 10 * len(keys)
+    ask_for(fleet, keys, BUSY_LOOKS + 2)
+    finish(fleet)
+    first, second = owners(fleet)
+    assert 1000 < first < 5000
+    assert first + second == 16384
+    ask_for(fleet, keys, 2)
+    assert len(owners(fleet)) == 2
+
+
+def test_a_shard_whose_load_is_one_slots_is_left_as_it_is(fleet: Fleet, caplog: pytest.LogCaptureFixture) -> None:
+    for world in fleet.worlds.values():
+        world.node.settings.auto_split_load = 10
+    ask_for(fleet, ["one"] * 5, BUSY_LOOKS + 2)
+    assert owners(fleet) == [16384]
+    assert "most of them for one slot" in caplog.text
+
+
+def table_of_two() -> Table:
+    """A table whose first shard has the slots up to 8191."""
+    table = Table().after(Found({NodeId(1): NodeRecord("10.0.0.1:7000")}, 2))
+    return structs.replace(table, level=MOVES)
+
+
+def test_a_part_whose_ranges_overlap_moves_just_their_slots() -> None:
+    """Nodes of all versions apply one log, so they must agree also on an entry that none of them would propose."""
+    table = table_of_two().after(SplitShard(GroupId(1), (((0, 4), (0, 1)),), 0))
+    assert [move.slots for move in table.moves.values()] == [((0, 4),)]
+
+
+@pytest.mark.parametrize("part", [((-1, 1),), ((6, 5), (0, 8))])
+def test_a_part_that_names_no_slots_is_refused_and_stops_no_node(part: SlotRanges) -> None:
+    with pytest.raises(RefusedError):
+        table_of_two().after(SplitShard(GroupId(1), (part,), 0))
+
+
+def test_what_older_versions_would_not_read_of_a_merge_or_a_split_counts_only_when_none_of_them_is_left() -> None:
+    old, new = table_of_two(), structs.replace(table_of_two(), level=FRESH_PLANS)
+    merge = MoveSlots(((9000, 9000),), GroupId(1), emptied=GroupId(2))
+    assert [table.after(merge).moves[1].slots for table in (old, new)] == [((9000, 9000),), ((8192, 16383),)]
+    split = SplitShard(GroupId(1), (((0, 4),),), 0, epoch=7)
+    assert old.after(split).moves
+    with pytest.raises(RefusedError):
+        new.after(split)

@@ -1,0 +1,101 @@
+"""Moves rest between their pieces of work while a node is busy, and only then."""
+
+from __future__ import annotations
+
+import pytest
+
+from redraft.cluster.slot_moves import CancelMove, MoveSlots
+from redraft.ids import GroupId
+from redraft.keyspace.keyspace import Keyspace
+from redraft.node.migration import chunks, task, throttle
+from redraft.node.migration.internal_client import Line
+from redraft.node.migration.throttle import MovePace
+from redraft.slots import key_slot
+from support.fleet import RAFT_TICK_MS, say
+from support.shards import fleet_of_four
+from support.world import World
+
+
+def test_a_busy_node_rests_as_long_as_it_is_told_and_goes_on_at_once_when_its_clients_are_gone() -> None:
+    pace = MovePace(World(move_rest=40).node.settings)
+    pace.look(5000, 1000)
+    assert not pace.is_quiet()
+    assert sum(map(pace.take_turn, range(1000, 2000))) == 25
+    assert sum(pace.take_turn(now_ms, haste=2) for now_ms in range(2000, 3000)) == 100
+    pace.look(5010, 3000)
+    assert pace.is_quiet()
+    assert all(map(pace.take_turn, range(3000, 3100)))
+
+
+def test_a_move_hurries_until_it_is_faster_than_the_clients_that_change_its_keys(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """They change three keys in the time of one part, which has one."""
+    monkeypatch.setattr(chunks, "PART_KEYS", 1)
+    monkeypatch.setattr(throttle, "BUSY_A_SECOND", 0)
+    monkeypatch.setattr(task, "FEW_CHANGES", 4)
+    monkeypatch.setattr(task, "PACED_CHANGES", 5)
+    fleet = fleet_of_four()
+    keys = [key for key in (f"key-{number}" for number in range(80)) if key_slot(key.encode()) // 4096 == 1]
+    client, moving, hastes = fleet[2].connect(), fleet[2].node.moving, set()
+    fleet[2].node.settings.move_rest = 3 * RAFT_TICK_MS
+    say(fleet, client, *[f"SET {key} 0" for key in keys])
+    fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    for number in range(2000):
+        for world in fleet.worlds.values():
+            world.clock.ns += RAFT_TICK_MS * 250_000
+        if not number % 4:
+            client.ask(f"INCR {keys[number // 4 % len(keys)]}")
+            for world in fleet.worlds.values():
+                world.node.raft_tick()
+        fleet.tick_all()
+        hastes |= {each.haste for each in moving.progress.values() if each.phase == "follows"}
+        if fleet[2].node.config.table.ended:
+            break
+    assert hastes >= {0, 1, 2}
+    assert fleet[2].node.config.table.ended[-1].end.keys < 8 * len(keys)  # without haste, 20 times all
+
+
+def test_a_node_that_was_idle_for_an_hour_is_busy_as_soon_as_clients_come() -> None:
+    pace = MovePace(World().node.settings)
+    pace.look(2000, 3_600_000)
+    assert not pace.is_quiet()
+    pace.look(2001, 3_600_100)
+    assert pace.is_quiet()
+
+
+def test_a_node_that_only_follows_is_busy_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    """While it works for a move in long pieces, the leaders wait for its acknowledgements."""
+    fleet = fleet_of_four()
+    say(fleet, fleet[2].connect(), *[f"SET key-{number} v" for number in range(1000)])
+    fleet.pass_time(RAFT_TICK_MS)
+    fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet.settle()
+    found: list[int] = []
+    monkeypatch.setattr(MovePace, "take_turn", lambda *_: False)
+    monkeypatch.setattr(fleet[3].node.moving._pace, "look", lambda commands, _: found.append(commands))
+    fleet.pass_time(RAFT_TICK_MS)
+    assert found[0] >= 1000
+
+
+@pytest.mark.parametrize("is_sealed", [False, True])
+def test_a_move_that_is_sealed_or_cancelled_waits_for_no_count(
+    monkeypatch: pytest.MonkeyPatch, is_sealed: bool
+) -> None:
+    """After a start, to count takes seconds, for which the slots would stay shut."""
+    fleet = fleet_of_four()
+    monkeypatch.setattr(Keyspace, "count_slots", lambda *_: True)
+    monkeypatch.setattr("redraft.node.migration.throttle.MovePace.is_quiet", lambda _: False)  # else it never rests
+    fleet[3].node.changes.ask(MoveSlots(((4096, 8191),), GroupId(1)), lambda _: None)
+    fleet.pass_time(10 * RAFT_TICK_MS)
+    assert not fleet[2].node.moving.progress
+    if is_sealed:
+        seal = [b"REDRAFT", b"SEAL", b"1", b"4096-8191", b"4096-8191"]
+        side = fleet[2].node.sides[1]
+        Line(fleet[2].node, side).say_here(seal, side.shard.raft.term)
+    else:
+        fleet[3].node.changes.ask(CancelMove(1), lambda _: None)
+    fleet.pass_time(10 * RAFT_TICK_MS)
+    key = next(key for key in map(str, range(99)) if key_slot(key.encode()) // 4096 == 1)
+    assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
+    assert bool(fleet[2].node.config.table.moves) is is_sealed

@@ -1,0 +1,778 @@
+"""A node whose disk was put back to an older copy is recognised by what the others remember of it, does not vote or
+count until it has caught up, and is an ordinary member then. Nothing that was acknowledged is lost."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from unittest import mock
+
+import pytest
+
+from redraft.cluster.changes import Admit, Change, Retire
+from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
+from redraft.levels import NEWEST, WITNESSES
+from redraft.node.placement.reconciler import Placing
+from redraft.node.transport.clock_messages import ClockWord
+from redraft.node.transport.outbox import Peers
+from redraft.raft.log import Gap
+from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
+from redraft.raft.messages import ConfState
+from support.fleet import Fleet, deaf, say
+from support.shards import know_each_other
+
+
+def write(fleet: Fleet, name: str, count: int) -> None:
+    """So many writes, each acknowledged."""
+    client = fleet[fleet.leader()].connect()
+    for number in range(count):
+        assert say(fleet, client, f"SET {name}{number} {number}") == [b"OK"]
+    client.hang_up()
+
+
+def read_all(fleet: Fleet, name: str, count: int) -> None:
+    """They are all there."""
+    client = fleet[fleet.leader()].connect()
+    for number in range(count):
+        assert say(fleet, client, f"GET {name}{number}") == [b"%d" % number]
+    client.hang_up()
+
+
+def states(fleet: Fleet) -> list[tuple[int, bool]]:
+    """Of each node that is up: what it has applied, and whether it is forgetful."""
+    up = [world.node for node, world in fleet.worlds.items() if node not in fleet.down]
+    return [(node.shard.applied.index, bool(node.memory.forgotten())) for node in up]
+
+
+def forgetful_members(fleet: Fleet, of: int) -> list[int]:
+    statuses = fleet[of].node.members.statuses()
+    return [status.id for status in statuses if status.forgetful]
+
+
+def all_alike(fleet: Fleet) -> None:
+    """All nodes are ordinary members that have applied the same."""
+    assert len(set(states(fleet))) == 1, states(fleet)
+    assert not states(fleet)[0][1]
+
+
+def test_a_node_that_is_put_back_beside_its_leader_catches_up_and_counts_again(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    caplog.set_level(logging.WARNING)
+    fleet = Fleet(3)
+    fleet.elect(1)
+    write(fleet, "a", 10)
+    put_back = fleet[3].copy()
+    write(fleet, "b", 20)
+    fleet.pass_time(100)
+    fleet.kill(3)
+    put_back()
+    fleet.start(3)
+    fleet.pass_time(50)
+    said = [record.message for record in caplog.records]
+    assert sum("this node has forgotten" in each and "shard 1" in each for each in said) == 1
+    assert any("node 3 has forgotten" in each for each in said)
+    fleet.pass_time(1000)
+    all_alike(fleet)
+    assert any("node 3 has caught up in shard 1" in each for each in [record.message for record in caplog.records])
+    fleet.kill(2)
+    write(fleet, "c", 10)
+    read_all(fleet, "b", 20)
+    read_all(fleet, "c", 10)
+
+
+def test_a_node_that_was_started_since_the_copy_is_known_by_that(caplog: pytest.LogCaptureFixture) -> None:
+    """Node 2 was down while nodes 1 and 3 acknowledged, and knows only that node 3 was started once more."""
+    fleet = Fleet(3)
+    fleet.elect(1)
+    write(fleet, "a", 10)
+    fleet.kill(3)
+    put_back = fleet[3].copy()
+    fleet.start(3)
+    fleet.pass_time(300)
+    fleet.kill(2)
+    write(fleet, "b", 20)
+    fleet.kill(3)
+    put_back()
+    fleet.kill(1)
+    fleet.start(2)
+    fleet.start(3)
+    fleet.pass_time(10_000)
+    assert not any(world.node.serves for world in fleet.worlds.values() if world.node.id != 1)
+    assert forgetful_members(fleet, 2) == [3] == forgetful_members(fleet, 3)
+    assert "waits for node 1, which may know more" in fleet[3].node.memory.status()
+    fleet.start(1)
+    fleet.pass_time(5000)
+    read_all(fleet, "b", 20)
+    write(fleet, "c", 10)
+    fleet.pass_time(2000)
+    all_alike(fleet)
+    assert forgetful_members(fleet, fleet.leader()) == []
+    assert fleet[3].node.memory.status() == ""
+
+
+def test_a_copy_knows_by_itself_that_it_is_one(caplog: pytest.LogCaptureFixture) -> None:
+    """Node 1 alone knows what node 3 acknowledged after the copy was made, and is down."""
+    fleet = Fleet(3)
+    for node in fleet.worlds:
+        fleet[node].born_ns = node
+        fleet.kill(node)
+        fleet.start(node)
+    fleet.elect(1)
+    write(fleet, "a", 10)
+    put_back = fleet[3].copy()
+    fleet.kill(2)
+    write(fleet, "b", 20)
+    fleet.kill(3)
+    put_back()
+    fleet[3].born_ns = 4
+    fleet.kill(1)
+    fleet.start(2)
+    fleet.start(3)
+    fleet.pass_time(10_000)
+    assert "is a copy of this node's" in caplog.text
+    assert not any(fleet[node].node.serves for node in (2, 3))
+    fleet.start(1)
+    fleet.pass_time(5000)
+    read_all(fleet, "b", 20)
+    write(fleet, "c", 10)
+    fleet.pass_time(2000)
+    all_alike(fleet)
+    caplog.clear()
+    fleet.kill(3)
+    fleet.start(3)
+    assert not fleet[3].node.memory.forgotten()
+
+
+def test_a_cluster_whose_disks_were_all_copied_goes_on() -> None:
+    fleet = Fleet(3)
+    for node in fleet.worlds:
+        fleet[node].born_ns = node
+        fleet.kill(node)
+        fleet.start(node)
+    fleet.elect(1)
+    write(fleet, "a", 10)
+    fleet.pass_time(100)
+    for node, world in fleet.worlds.items():
+        fleet.kill(node)
+        world.born_ns = 10 + node
+    for node in fleet.worlds:
+        fleet.start(node)
+    fleet.pass_time(5000)
+    read_all(fleet, "a", 10)
+    all_alike(fleet)
+
+
+def test_a_vote_of_a_node_that_is_put_back_while_it_ran_does_not_elect_who_lacks_what_it_acknowledged() -> None:
+    """Node 2 had heard of what node 3 acknowledged, and does not have it."""
+    fleet = Fleet(3)
+    fleet.elect(1)
+    write(fleet, "a", 10)
+    put_back = fleet[3].copy()
+    fleet._break(NodeId(1), NodeId(2))
+    write(fleet, "b", 20)
+    fleet.pass_time(100)
+    fleet.kill(2)
+    fleet.kill(3)
+    put_back()
+    fleet.kill(1)
+    fleet.cuts.clear()
+    fleet.start(2)
+    fleet.start(3)
+    fleet.pass_time(10_000)
+    assert not any(fleet[node].node.serves for node in (2, 3))
+    fleet.start(1)
+    fleet.pass_time(5000)
+    read_all(fleet, "b", 20)
+    write(fleet, "c", 1)
+    fleet.pass_time(2000)
+    all_alike(fleet)
+
+
+def test_a_forgetful_node_that_is_started_again_has_not_forgotten_that_it_is_one() -> None:
+    fleet = Fleet(3)
+    fleet.elect(1)
+    write(fleet, "a", 10)
+    put_back = fleet[3].copy()
+    write(fleet, "b", 20)
+    fleet.pass_time(100)
+    fleet.kill(2)
+    fleet.kill(3)
+    put_back()
+    fleet.start(3)
+    fleet.pass_time(300)
+    assert fleet[3].node.shard.raft.forgetful
+    fleet.kill(1)
+    fleet.kill(3)
+    fleet.start(3)
+    assert fleet[3].node.shard.raft.forgetful
+    fleet.start(2)
+    fleet.pass_time(10_000)
+    assert not any(fleet[node].node.serves for node in (2, 3))
+    fleet.start(1)
+    fleet.pass_time(5000)
+    read_all(fleet, "b", 20)
+    fleet.pass_time(1000)
+    all_alike(fleet)
+
+
+def test_nodes_that_lost_nothing_are_not_taken_for_forgetful() -> None:
+    fleet = Fleet(3)
+    fleet.elect(1)
+    for turn in range(6):
+        write(fleet, f"{turn}-", 5)
+        node = 1 + turn % 3
+        fleet.kill(node)
+        fleet.pass_time(3000)
+        write(fleet, f"{turn}+", 5)
+        fleet.start(node)
+        fleet.pass_time(1000)
+        for each in fleet.worlds:
+            assert forgetful_members(fleet, each) == []
+    all_alike(fleet)
+
+
+def test_of_two_nodes_the_one_that_forgot_votes_for_the_one_that_did_not() -> None:
+    fleet = Fleet(2)
+    fleet.elect(1)
+    write(fleet, "a", 10)
+    put_back = fleet[2].copy()
+    write(fleet, "b", 20)
+    fleet.pass_time(100)
+    fleet.kill(2)
+    put_back()
+    fleet.pass_time(3000)
+    assert not fleet[1].node.serves
+    fleet.start(2)
+    fleet.pass_time(5000)
+    assert fleet.leader() == 1
+    read_all(fleet, "b", 20)
+    write(fleet, "c", 1)
+    fleet.pass_time(1000)
+    all_alike(fleet)
+
+
+def test_a_leader_that_is_put_back_does_not_lead_by_its_old_log() -> None:
+    fleet = Fleet(2)
+    fleet.elect(1)
+    write(fleet, "a", 10)
+    put_back = fleet[1].copy()
+    write(fleet, "b", 20)
+    fleet.pass_time(100)
+    fleet.kill(1)
+    put_back()
+    fleet.start(1)
+    fleet.pass_time(5000)
+    assert fleet.leader() == 2
+    read_all(fleet, "b", 20)
+    fleet.pass_time(1000)
+    all_alike(fleet)
+
+
+def test_where_most_have_forgotten_the_best_log_goes_on_and_it_is_said(caplog: pytest.LogCaptureFixture) -> None:
+    """As after a power cut of all nodes with appendfsync everysec; one of them does not come back."""
+    fleet = Fleet(3, appendfsync="everysec")
+    fleet.elect(1)
+    write(fleet, "a", 10)
+    fleet.pass_time(100)
+    put_back_2 = fleet[2].copy()
+    write(fleet, "b", 5)
+    put_back_1 = fleet[1].copy()
+    write(fleet, "c", 5)
+    fleet.pass_time(300)
+    remembered = [fleet[node].node.memory.others.take_unsaved() for node in (1, 2)]
+    for node in (1, 2, 3):
+        fleet.kill(node)
+    for node, put_back, promises in zip((1, 2), (put_back_1, put_back_2), remembered, strict=True):
+        put_back()
+        fleet[node].promises = promises
+        fleet.start(node)
+    fleet.pass_time(10_000)
+    assert fleet.leader() == 1
+    read_all(fleet, "a", 10)
+    read_all(fleet, "b", 5)
+    write(fleet, "d", 1)
+    fleet.pass_time(1000)
+    all_alike(fleet)
+    assert "is lost" in fleet[1].node.memory.status()
+    assert any("most voters of shard 1 may have forgotten" in record.message for record in caplog.records)
+
+
+def test_those_whose_disks_were_put_back_wait_for_who_is_being_restarted() -> None:
+    """Most have forgotten something, and not just the last second: the third has it all, and its machine takes a
+    minute."""
+    fleet = Fleet(3, node_gone_after=600)
+    for node in (1, 2, 3):
+        fleet.kill(node)
+        fleet[node].born_ns = node
+        fleet.start(node)
+    fleet.elect(1)
+    write(fleet, "a", 5)
+    put_back = {node: fleet[node].copy() for node in (1, 2)}
+    write(fleet, "b", 5)
+    fleet.pass_time(300)
+    for node in (1, 2, 3):
+        fleet.kill(node)
+    for node in (1, 2):
+        put_back[node]()
+        fleet[node].born_ns = 10 + node
+        fleet.start(node)
+    fleet.pass_time(60_000)
+    assert not any(fleet[node].node.serves for node in (1, 2))
+    assert "waits for node 3, which may know more" in fleet[1].node.memory.status()
+    remembered = fleet[3].copy()
+    fleet.start(3)
+    fleet.pass_time(10_000)
+    read_all(fleet, "b", 5)
+    all_alike(fleet)
+    assert [world.node.memory.status() for world in fleet.worlds.values()] == [""] * 3
+
+    for node in (1, 2, 3):
+        fleet.kill(node)
+    for node in (1, 2):
+        put_back[node]()
+        fleet[node].born_ns = 20 + node
+        fleet.start(node)
+    remembered()
+    fleet.pass_time(602_000)
+    write(fleet, "c", 1)
+    assert "is lost" in fleet[1].node.memory.status(), "it is gone for good"
+
+
+def test_where_all_have_forgotten_a_little_all_go_on_with_the_best_log() -> None:
+    fleet = Fleet(3)
+    fleet.elect(1)
+    write(fleet, "a", 10)
+    fleet.pass_time(100)
+    put_back = {}
+    for node in (3, 1, 2):
+        put_back[node] = fleet[node].copy()
+        write(fleet, f"{node}-", 3)
+    fleet.pass_time(300)
+    remembered = {node: fleet[node].node.memory.others.take_unsaved() for node in (1, 2, 3)}
+    for node in (1, 2, 3):
+        fleet.kill(node)
+    for node in (1, 2, 3):
+        put_back[node]()
+        fleet[node].promises = remembered[node]
+        fleet.start(node)
+    fleet.pass_time(10_000)
+    read_all(fleet, "a", 10)
+    read_all(fleet, "3-", 3)
+    read_all(fleet, "1-", 3)
+    write(fleet, "d", 1)
+    fleet.pass_time(1000)
+    all_alike(fleet)
+
+
+def test_nodes_that_tell_nothing_of_themselves_are_believed_as_before(monkeypatch: pytest.MonkeyPatch) -> None:
+    """They are of an older version."""
+    take_frames = Peers.take_frames
+
+    def without_standings(self: Peers, word: Callable[[], ClockWord]) -> list[tuple[NodeId, bytes]]:
+        for frame in self._frames.values():
+            frame.standings.clear()
+        self._offered.clear()
+        return take_frames(self, word)
+
+    monkeypatch.setattr(Peers, "take_frames", without_standings)
+    fleet = Fleet(3)
+    fleet.elect(1)
+    write(fleet, "a", 5)
+    fleet.kill(3)
+    write(fleet, "b", 5)
+    fleet.start(3)
+    fleet.pass_time(1000)
+    fleet.kill(1)
+    fleet.pass_time(5000)
+    read_all(fleet, "b", 5)
+
+
+def test_most_of_one_half_do_not_go_on_without_those_who_remember_in_the_other() -> None:
+    """Node 4 is being added. Two of the three voters before that have forgotten, but no majority of the four."""
+    fleet = Fleet(4, outgoing=(1, 2, 3))
+    fleet.elect(1)
+    write(fleet, "a", 10)
+    fleet.pass_time(100)
+    put_back = {node: fleet[node].copy() for node in (1, 2)}
+    fleet.cut(3)
+    write(fleet, "b", 10)
+    fleet.pass_time(300)
+    remembered = {node: fleet[node].node.memory.others.take_unsaved() for node in (1, 2)}
+    for node in (1, 2, 3, 4):
+        fleet.kill(node)
+    fleet.cuts.clear()
+    for node in (1, 2):
+        put_back[node]()
+        fleet[node].promises = remembered[node]
+    for node in (1, 2, 3):
+        fleet.start(node)
+    fleet.pass_time(20_000)
+    assert [fleet[node].node.shard.raft.forgetful for node in (1, 2, 3)] == [True, True, False]
+    assert not any(fleet[node].node.serves for node in (1, 2, 3))
+    fleet.start(4)
+    fleet.pass_time(5000)
+    read_all(fleet, "b", 10)
+    write(fleet, "c", 1)
+    fleet.pass_time(1000)
+    all_alike(fleet)
+
+
+def test_who_is_being_removed_is_heard_as_long_as_that_is_not_committed() -> None:
+    """Node 2 led after node 1, which has not noticed, with the vote that node 3 has forgotten; and has what node 3
+    acknowledged to it. Then people have node 1 remove it."""
+    fleet = Fleet(3)
+    fleet.elect(1)
+    write(fleet, "a", 10)
+    fleet.kill(3)
+    put_back = fleet[3].copy()
+    fleet.start(3)
+    fleet.pass_time(500)
+    fleet.cut(1)
+    fleet[3].node.shard.raft.successor = NodeId(2)
+    fleet.pass_time(5000, paused=(1,))
+    assert fleet[2].node.serves
+    client = fleet[2].connect()
+    assert say(fleet, client, "SET b 1") == [b"OK"]
+    fleet.kill(3)
+    put_back()
+    fleet.kill(2)
+    fleet.cuts.clear()
+    fleet.start(3)
+    fleet[1].node.shard.raft.change_members(ConfChange((MemberChange(ChangeKind.REMOVE, NodeId(2)),), b"0"))
+    fleet.pass_time(20_000)
+    assert fleet[3].node.shard.raft.forgetful
+    assert not any(fleet[node].node.serves for node in (1, 3))
+    fleet.start(2)
+    fleet.pass_time(5000)
+    assert say(fleet, fleet[fleet.leader()].connect(), "GET b") == [b"1"]
+
+
+def test_nobody_waits_for_who_was_removed_since_the_copy() -> None:
+    """The one that was put back knows of that only from the other that is left."""
+    fleet = Fleet(3)
+    fleet.elect(2)
+    write(fleet, "a", 10)
+    fleet.pass_time(1000)
+    put_back = fleet[3].copy()
+    client = fleet[2].connect()
+    client.ask("REDRAFT REMOVE 1")
+    fleet.pass_time(3000)
+    assert client.replies() == [b"OK"]
+    fleet.kill(1)
+    write(fleet, "b", 5)
+    fleet.pass_time(300)
+    fleet.kill(3)
+    put_back()
+    fleet.pass_time(5000)
+    assert not fleet[2].node.serves
+    fleet.start(3)
+    fleet.pass_time(10_000)
+    read_all(fleet, "b", 5)
+    write(fleet, "c", 1)
+    fleet.pass_time(1000)
+    all_alike(fleet)
+
+
+def test_a_leader_that_is_put_back_right_after_it_has_removed_a_node_does_not_wait_for_that_one() -> None:
+    """The only other node has the entry that strikes it out, and has not heard that this is committed."""
+    fleet = Fleet()
+    fleet.elect(1)
+    fleet.pass_time(1000)
+    put_back = fleet[1].copy()
+    write(fleet, "a", 3)
+    fleet.kill(3)
+    fleet[1].connect().ask("REDRAFT REMOVE 3")
+    for _ in range(200):
+        if 3 not in fleet[1].node.config.table.nodes:
+            break
+        fleet[1].node.raft_tick()
+        fleet.tick_all()
+    fleet.frames.clear()
+    assert [3 in fleet[node].node.config.table.nodes for node in (1, 2)] == [False, True]
+    fleet.kill(1)
+    put_back()
+    fleet.start(1)
+    fleet.pass_time(5000)
+    read_all(fleet, "a", 3)
+    all_alike(fleet)
+
+
+def test_a_node_that_is_started_again_while_it_catches_up_does_so_in_an_idle_group() -> None:
+    """Its leader has its acknowledgement of everything already, from the process before, and would send no more."""
+    fleet = Fleet(3)
+    fleet.elect(1)
+    put_back = fleet[3].copy()
+    write(fleet, "a", 3)
+    fleet.pass_time(100)
+    fleet.kill(3)
+    put_back()
+    fleet.cut_between(2, 3)
+    fleet.start(3)
+    fleet.pass_time(300)
+    assert fleet[3].node.shard.raft.forgetful
+    fleet[3].restart()  # the leader does not hear that the link has ended before it has a new one
+    fleet.heal()
+    fleet[1].node.memory.on_link_opened(NodeId(3))
+    fleet[3].node.on_link_opened(NodeId(1))
+    fleet.pass_time(1000)
+    all_alike(fleet)
+
+
+def test_a_lease_does_not_rest_on_a_node_that_has_forgotten_its_promise() -> None:
+    fleet = Fleet(3, election_timeout=300)
+    fleet.elect(1)
+    write(fleet, "a", 1)
+    put_back, short = fleet[3].copy(), fleet[3].settings
+    for node in (1, 3):
+        fleet.kill(node)
+        fleet[node].settings = type(short)(enable_debug_command="yes", election_timeout=5000)
+        fleet.start(node)
+    fleet.pass_time(12_000)
+    if fleet.leader() != 1:
+        fleet[fleet.leader()].node.shard.raft.transfer_leader(NodeId(1))
+    fleet.pass_time(500)
+    write(fleet, "b", 1)
+    fleet.kill(3)
+    put_back()
+    fleet[3].settings = short
+    fleet.start(3)
+    fleet.pass_time(300)
+    fleet.cut(1)
+    fleet.pass_time(2000)
+    assert say(fleet, fleet[2].connect(), "SET a0 new") == [b"OK"]
+    assert say(fleet, fleet[1].connect(), "GET a0") != [b"0"]
+
+
+def damage_unapplied(fleet: Fleet, node: int) -> None:
+    """A node's store tells it that its first unapplied entry cannot be read."""
+    index = Index(fleet[node].node.shard.applied.index + 1)
+    assert index <= fleet[node].node.shard.raft.last_index
+    fleet[node].node.log_repair.on_damaged("the data is damaged", {FIRST_SHARD_GROUP: Gap(index, index)})
+    fleet[node].node.log_repair.on_replaced()
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_node_that_drops_an_acknowledged_entry_elects_nobody_who_lacks_it(*, restarts: bool) -> None:
+    fleet = Fleet(3)
+    fleet.elect(1)
+    fleet.pass_time(200)
+    fleet.cut(3)
+    client = fleet[1].connect()
+    client.ask("SET a0 0")
+    while not client.replies():
+        fleet.tick_all()
+    fleet.kill(1)
+    damage_unapplied(fleet, 2)
+    fleet.settle()
+    if restarts:
+        fleet.kill(2)
+        fleet.start(2)
+    fleet.heal()
+    fleet.pass_time(5000)
+    assert [fleet[node].node.shard.raft.leader for node in (2, 3)] == [None, None]
+    fleet.start(1)
+    fleet.pass_time(4000)
+    all_alike(fleet)
+    read_all(fleet, "a", 1)
+
+
+def test_a_leader_that_drops_an_entry_leads_no_more_and_gets_it_from_the_next() -> None:
+    fleet = Fleet(3)
+    fleet.elect(1)
+    client = fleet[1].connect()
+    client.ask("SET a0 0")
+    fleet.tick_all()
+    damage_unapplied(fleet, 1)
+    fleet.settle()
+    assert fleet[1].node.shard.raft.leader is None
+    assert forgetful_members(fleet, 2) == [1]
+    fleet.pass_time(3000)
+    all_alike(fleet)
+    read_all(fleet, "a", 1)
+
+
+def two_voters_and_a_learner() -> tuple[Fleet, Callable[[], None]]:
+    """Node 1 leads and node 3 learns; and what puts the disk of node 1 back to before some writes named `a`."""
+    fleet = Fleet(3, auto_rebalance=False)
+    fleet.elect(1)
+    know_each_other(fleet)
+    with mock.patch.object(Placing, "tick"):
+        fleet[1].node.shard.raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(3)),), b"0"))
+        fleet.pass_time(300)
+        put_back = fleet[1].copy()
+        write(fleet, "a", 10)
+        fleet.pass_time(300)
+    assert fleet[2].node.shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2)), learners=(NodeId(3),))
+    return fleet, put_back
+
+
+def test_one_of_two_voters_commits_nothing_with_a_third_of_whom_the_other_has_not_heard() -> None:
+    """If it forgot that, nobody would ask the third (seed 460986)."""
+    fleet, put_back = two_voters_and_a_learner()
+    fleet.cut(2)
+    fleet[1].node.placing.look_soon()
+    fleet.pass_time(100)
+    assert fleet[3].node.shard.raft.conf.voters == (1, 2, 3)
+    assert say(fleet, fleet[1].connect(), "SET b 1") == []
+    fleet.kill(1)
+    put_back()
+    fleet.heal()
+    fleet.start(1)
+    fleet.pass_time(10_000)
+    read_all(fleet, "a", 10)
+    all_alike(fleet)
+    assert fleet[3].node.shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+
+
+def test_a_voter_is_added_at_once_while_a_node_is_of_a_version_that_knows_no_other_way() -> None:
+    with mock.patch("redraft.node.placement.reconciler.WITNESSES", NEWEST + 1):
+        fleet, _ = two_voters_and_a_learner()
+        with mock.patch.object(Placing, "_place"):
+            fleet[2].node.members.incarnation = "announced"
+            fleet.pass_time(1000)
+        fleet.cut(2)
+        fleet[1].node.placing.look_soon()
+        fleet.pass_time(100)
+    assert fleet[3].node.shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+
+
+def test_a_new_cluster_adds_no_voter_without_witnesses_while_a_founder_has_not_announced_its_version() -> None:
+    """It is below the feature level for that only because it does not know better yet (seed 468636)."""
+    fleet = Fleet(3, auto_rebalance=False)
+    raft = fleet[1].node.shard.raft
+    with deaf(fleet[2].node.config.raft):
+        fleet.elect(1)
+        fleet.pass_time(500)
+        assert fleet[1].node.config.table.level < WITNESSES
+        raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(3)),), b"0"))
+        fleet.pass_time(2000)
+        assert raft.conf.learners == (3,)
+    fleet.pass_time(3000)
+    assert raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+
+
+def fleet_without_a_founder() -> Fleet:
+    """Node 1 leads, and node 3 has never announced its version."""
+    fleet = Fleet(3, auto_rebalance=False)
+    fleet.kill(3)
+    fleet.elect(1)
+    fleet.pass_time(1000)
+    return fleet
+
+
+def change_table(fleet: Fleet, change: Change) -> None:
+    errors: list[object] = []
+    fleet[1].node.changes.ask(change, errors.append)
+    fleet.settle()
+    assert errors == [None]
+
+
+def admit(fleet: Fleet, node: int) -> None:
+    change_table(fleet, Admit(f"10.0.0.{node}:7000", f"incarnation {node}", NEWEST))
+    fleet.add(NodeId(node))
+    fleet[node].node.members.incarnation = f"incarnation {node}"
+    fleet.pass_time(5000)
+
+
+def test_no_removal_waits_behind_a_voter_that_waits_for_a_founder() -> None:
+    fleet = fleet_without_a_founder()
+    admit(fleet, 4)
+    admit(fleet, 5)
+    assert fleet[1].node.config.raft.conf.learners == (5,)
+    change_table(fleet, Retire(NodeId(2)))
+    fleet.pass_time(10_000)
+    assert fleet[1].node.config.raft.conf.voters == (1, 3, 4, 5)
+
+
+def test_a_node_that_joins_right_after_the_removal_of_an_absent_founder_becomes_a_voter() -> None:
+    fleet = fleet_without_a_founder()
+    change_table(fleet, Retire(NodeId(3)))
+    while 3 in fleet[1].node.config.table.nodes:
+        fleet.pass_time(50)
+    admit(fleet, 4)
+    assert fleet[1].node.config.raft.conf.voters == (1, 2, 4)
+    assert fleet[1].node.config.table.level == NEWEST
+
+
+def test_who_has_forgotten_a_vote_for_a_voter_of_whom_nobody_else_knows_gives_none_in_that_term() -> None:
+    """Seeds 468971 and 469557."""
+    fleet, _ = two_voters_and_a_learner()
+    put_back = fleet[1].copy()
+    write(fleet, "b", 10)
+    with mock.patch.object(Placing, "tick"):
+        fleet.pass_time(300)
+    fleet.cut(2)
+    fleet[1].node.placing.look_soon()
+    fleet.pass_time(100)
+    fleet[1].node.shard.raft.transfer_leader(NodeId(3))
+    fleet.pass_time(400)
+    voted = fleet[1].log.hard_state
+    assert voted.vote == 3
+    fleet.kill(3)
+    fleet.kill(1)
+    put_back()
+    fleet.heal()
+    fleet.start(1)
+    fleet.pass_time(10_000)
+    assert fleet[fleet.leader()].node.shard.raft.term > voted.term
+    read_all(fleet, "b", 10)
+
+
+def test_a_promotion_is_answered_when_the_next_change_can_be_made() -> None:
+    fleet, _ = two_voters_and_a_learner()
+    client = fleet[1].connect()
+    replies = say(fleet, client, "REDRAFT PROMOTE 3")
+    while not replies:
+        fleet.pass_time(50)
+        replies = client.replies()
+    assert replies == [b"OK"]
+    assert fleet[1].node.shard.raft.applied_conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+
+
+def test_two_that_have_forgotten_are_no_majority_if_a_better_log_has_five_voters() -> None:
+    """Their own logs have three. Node 3 knows of all five, and lacks a write that nodes 4 and 5 have."""
+    fleet = Fleet(5, auto_rebalance=False, node_gone_after=2)
+    fleet.elect(1)
+    know_each_other(fleet)
+    learners = tuple(MemberChange(ChangeKind.ADD_LEARNER, NodeId(node)) for node in (4, 5))
+    with mock.patch.object(Placing, "tick"):
+        fleet[1].node.shard.raft.change_members(ConfChange(learners, b"0"))
+        fleet.pass_time(300)
+        put_backs = [fleet[node].copy() for node in (1, 2)]
+    fleet.pass_time(2000)
+    assert fleet[3].node.shard.raft.conf.voters == (1, 2, 3, 4, 5)
+    fleet.cut(3)
+    write(fleet, "a", 1)
+    for node in (1, 2, 4, 5):
+        fleet.kill(node)
+    fleet.heal()
+    for node, put_back in enumerate(put_backs, 1):
+        put_back()
+        fleet.start(node)
+    fleet.pass_time(6000)
+    assert [fleet[node].node.shard.raft.leader for node in (1, 2, 3)] == [None, None, None]
+    fleet.start(4)
+    fleet.start(5)
+    fleet.pass_time(4000)
+    read_all(fleet, "a", 1)
+
+
+def test_who_has_forgotten_that_a_voter_became_a_learner_does_not_wait_for_a_log_like_that_one_s() -> None:
+    """The learner has an entry more than the other voter, and cannot be elected."""
+    fleet = Fleet(3, auto_rebalance=False)
+    fleet.elect(1)
+    write(fleet, "a", 3)
+    put_back = fleet[1].copy()
+    with mock.patch.object(Placing, "tick"):
+        fleet[1].node.shard.raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(3)),), b"0"))
+        write(fleet, "b", 3)
+        fleet.pass_time(300)
+        fleet.cut(2)
+        assert say(fleet, fleet[1].connect(), "SET c 1") == []
+        fleet.kill(1)
+        put_back()
+        fleet.heal()
+        fleet.start(1)
+        fleet.pass_time(10_000)
+        read_all(fleet, "b", 3)

@@ -1,0 +1,1585 @@
+"""Shards that are not on every node: each node takes every command all the same, and replicas move while it does."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, cast
+from unittest import mock
+
+import pytest
+from msgspec import structs
+
+from redraft.cluster.changes import Place
+from redraft.cluster.metadata_group import decode_proposal
+from redraft.cluster.slot_moves import MoveSlots
+from redraft.cluster.table import Table
+from redraft.errors import DamagedDataError
+from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
+from redraft.keyspace.library import sha1
+from redraft.node.dispatch.forward_request import ForwardedRequest
+from redraft.node.loop.quiescence import LEAST_IDLE_TICKS
+from redraft.node.placement.leader_balancer import Balance
+from redraft.node.placement.reconciler import LOOK_TICKS, TELL_AGAIN_TICKS
+from redraft.node.routing.shard_router import LEADERS_MS
+from redraft.node.transport.outbox import Frame, Request, decode_frame
+from redraft.node.transport.watermarks import Remembered
+from redraft.raft.messages import AppendReply, ConfState, EntryKind
+from redraft.shard.entry import pack
+from redraft.slots import key_slot
+from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
+from support.memory_log import MemoryStorage
+from support.processes import ReplyError
+from support.shards import SplitWorld, WorldOfFew, WorldOfOne, fleet_of_four, know_each_other, place_of
+from support.world import Client
+
+KEYS = [f"key-{number}" for number in range(24)]
+
+
+@pytest.fixture
+def fleet() -> Fleet:
+    """Four nodes; shards 1 and 3 are on the first two, 2 and 4 on the others."""
+    fleet = Fleet(4, world=WorldOfFew, heartbeat_interval=RAFT_TICK_MS, databases=32)
+    fleet[1].node.config.raft.campaign()
+    for place in range(4):
+        leader = fleet[(1, 3, 2, 4)[place]].node.sides[place]
+        leader.shard.raft.campaign()
+        leader.stir()
+    run(fleet, 10 * RAFT_TICK_MS)
+    assert [shard.replicas for shard in fleet[4].node.config.table.shards.values()] == [(1, 2), (3, 4)] * 2
+    return fleet
+
+
+def run(fleet: Fleet, milliseconds: int) -> None:
+    """Time passes, and what nodes do in threads is done."""
+    for _ in range(milliseconds // RAFT_TICK_MS):
+        fleet.pass_time(RAFT_TICK_MS)
+        for node, world in fleet.worlds.items():
+            if node not in fleet.down and world.jobs:
+                world.run_jobs()
+
+
+def test_who_asks_for_the_slots_is_told_what_is_known_where_a_shard_stays_without_a_leader(fleet: Fleet) -> None:
+    """Libraries connect by that: nobody new could ask for the keys of the other shards."""
+    client = fleet[1].connect()
+    fleet.kill(3)
+    assert say(fleet, client, "CLUSTER SLOTS", "CLUSTER SHARDS", "PING") == []
+    run(fleet, LEADERS_MS - 2 * RAFT_TICK_MS)
+    assert client.replies() == []
+    run(fleet, LEADERS_MS + 10 * RAFT_TICK_MS)
+    ranges, shards, after = cast(tuple[list[list[Any]], list[Any], object], client.replies())
+    assert (len(shards), after) == (4, b"PONG")
+    slots = [(0, 4095), (4096, 8191), (8192, 12287), (12288, 16383)]
+    assert [(*each[:2], each[2][0]) for each in ranges] == [
+        (*each, b"10.0.0.%d" % node) for each, node in zip(slots, (1, 4, 2, 4), strict=True)
+    ]
+    key = next(key for key in KEYS if place_of(key.encode(), cast(SplitWorld, fleet[1])) == 0)
+    assert say(fleet, client, f"SET {key} v") == [b"OK"]
+
+
+def test_who_asks_for_the_slots_in_a_transaction_is_told_so_when_that_is_executed(fleet: Fleet) -> None:
+    """MULTI was not executed yet when the next command was looked at."""
+    client = fleet[1].connect()
+    fleet.kill(3)
+    say(fleet, client, "MULTI", "CLUSTER SHARDS")
+    run(fleet, 2 * LEADERS_MS)
+    assert client.replies() == [b"QUEUED"]
+    assert say(fleet, client, "DISCARD") == [b"OK"]
+
+
+def answers(fleet: Fleet, client: Client, count: int = 1) -> list[Any]:
+    """What a client is answered, when so many answers have come, or it is closed."""
+    found: list[Any] = []
+    for _ in range(12_000 // RAFT_TICK_MS):
+        run(fleet, RAFT_TICK_MS)
+        found += client.replies()
+        if len(found) == count or client.closed:
+            return found
+    raise AssertionError(f"no more than {found} within twelve seconds")
+
+
+def holders(fleet: Fleet, place: int) -> list[int]:
+    """The nodes that have data of a shard."""
+    return [node for node, world in fleet.worlds.items() if world.node.sides[place].shard.keyspace.statistics()["keys"]]
+
+
+def place(fleet: Fleet, key: str) -> int:
+    return place_of(key.encode(), cast(SplitWorld, fleet[1]))
+
+
+@pytest.mark.parametrize("asked", [1, 2, 3, 4])
+def test_any_node_takes_any_command_and_holds_what_it_should(fleet: Fleet, asked: int) -> None:
+    client = fleet[asked].connect()
+    pipeline = [line for key in KEYS for line in (f"SET {key} 1", f"INCR {key}", f"GET {key}")]
+    assert say(fleet, client, *pipeline) == [b"OK", 2, b"2"] * len(KEYS)
+    assert say(fleet, client, f"MGET {' '.join(KEYS)}", "DBSIZE") == [[b"2"] * len(KEYS), len(KEYS)]
+    key = KEYS[0]
+    assert say(fleet, client, f"WATCH {key}", "MULTI", f"GET {key}", f"INCR {key}", "EXEC")[-1] == [b"2", 3]
+    assert say(fleet, client, "READONLY", *[f"EXISTS {key}" for key in KEYS])[1:] == [1] * len(KEYS)
+    assert say(fleet, client, "SELECT 31", "SET there v", "GET there", "SELECT 32")[:3] == [b"OK", b"OK", b"v"]
+    run(fleet, RAFT_TICK_MS)
+    assert [holders(fleet, number) for number in range(4)] == [[1, 2], [3, 4], [1, 2], [3, 4]]
+
+
+def test_who_waits_at_a_node_without_the_shard_is_served(fleet: Fleet) -> None:
+    key = next(key for key in KEYS if place(fleet, key) == 1)
+    waiting, reading = fleet[1].connect(), fleet[2].connect()
+    assert say(fleet, waiting, f"BLPOP {key} 0") == say(fleet, reading, f"XREAD BLOCK 0 STREAMS s{{{key}}} $") == []
+    assert say(fleet, fleet[1].connect(), f"RPUSH {key} element") == [1]
+    assert waiting.replies() == [[key.encode(), b"element"]]
+    say(fleet, fleet[4].connect(), f"XADD s{{{key}}} 1-1 a b")
+    assert reading.replies() == [[[f"s{{{key}}}".encode(), [[b"1-1", [b"a", b"b"]]]]]]
+
+
+def test_who_waits_at_a_node_without_the_shard_goes_on_when_its_lead_is_handed_over(fleet: Fleet) -> None:
+    """The node that has led follows the log for it."""
+    key = next(key for key in KEYS if place(fleet, key) == 1)
+    lucky, patient, hasty = (fleet[1].connect() for _ in range(3))
+    assert say(fleet, lucky, f"BLPOP {key} 0") == []
+    assert say(fleet, patient, f"BLPOP {key} 0") == say(fleet, hasty, f"BLPOP {key} 2") == []
+    side = fleet[3].node.sides[1]
+    run(fleet, 1000)
+    say(fleet, fleet[4].connect(), f"RPUSH {key} first")
+    assert lucky.replies() == [[key.encode(), b"first"]]
+    side.leadership.hand_over(side.shard.raft, NodeId(4))
+    side.stir()
+    run(fleet, 900)
+    assert fleet[4].node.sides[1].serves
+    assert patient.replies() == hasty.replies() == []
+    run(fleet, 300)
+    assert hasty.replies() == [None]
+    assert say(fleet, fleet[2].connect(), f"RPUSH {key} second") == [1]
+    assert patient.replies() == [[key.encode(), b"second"]]
+
+
+def move(fleet: Fleet, shard: int, *nodes: int) -> Any:
+    client = fleet[2].connect()
+    say(fleet, client, f"REDRAFT REPLICAS {shard} {' '.join(map(str, nodes))}")
+    [answer] = answers(fleet, client)
+    return answer
+
+
+def test_a_shard_that_rests_between_two_steps_of_a_move_takes_them_all(fleet: Fleet) -> None:
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+        world.node.resting.patience_ticks = 1
+    run(fleet, 1000)
+    assert fleet[3].node.sides[1].rests
+    assert move(fleet, 2, 1, 2) == b"OK"
+
+
+def test_who_leads_a_shard_next_and_rests_at_once_takes_the_last_step(fleet: Fleet) -> None:
+    """The leader is to go, so it hands over; and the successor has looked at all shards by this table before."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+        world.node.resting.patience_ticks = 0
+    run(fleet, 1000)
+    assert move(fleet, 2, 4) == b"OK"
+    assert fleet[4].node.sides[1].shard.raft.conf.voters == (4,)
+
+
+def test_reads_that_wait_at_a_node_which_lets_go_of_their_shard_are_answered_although_it_rests_soon(
+    fleet: Fleet,
+) -> None:
+    """They wait for entries that are not sent there any more."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    key = next(key for key in KEYS if place(fleet, key) == 1)
+    assert say(fleet, fleet[4].connect(), f"SET {key} v") == [b"OK"]
+    side = fleet[4].node.sides[1]
+    side.resting.patience_ticks, side.resting.many_awake = LEAST_IDLE_TICKS, 1  # as where a thousand are awake
+    fleet[2].connect().ask("REDRAFT REPLICAS 2 3")
+    readers: list[Client] = []
+    while side.shard.is_held:
+        assert len(readers) < 100
+        readers.append(fleet[4].connect())
+        readers[-1].ask(f"GET {key}")
+        run(fleet, RAFT_TICK_MS)
+    run(fleet, 2000)
+    assert [reader.replies() for reader in readers] == [[b"v"]] * len(readers)
+    assert side.rests
+
+
+def test_who_lets_go_of_a_shard_knows_how_far_its_log_went_also_when_it_starts_again(fleet: Fleet) -> None:
+    """Some nodes may not have heard that it was taken out, and count on it (`raft.member`)."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    raft = fleet[3].node.sides[1].shard.raft
+    assert raft.conf.is_voter(raft.id)
+    assert move(fleet, 2, 4) == b"OK"
+    fleet.pass_time(2000)
+    raft = fleet[3].node.sides[1].shard.raft
+    assert raft.conf.is_unknown
+    assert raft.had.index > 0
+    fleet.kill(3)
+    fleet.start(3)
+    assert fleet[3].node.sides[1].shard.raft.had == raft.had
+
+
+class WorldOfThree(SplitWorld):
+    """One with two shards, each of which three nodes hold."""
+
+    copies = 3
+
+
+def test_who_has_forgotten_hears_from_who_left_that_there_is_another_to_be_heard() -> None:
+    """The first node has forgotten that the fourth came in the place of the second, and the third never heard of it."""
+    fleet = Fleet(4, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS)
+    fleet[4].node.config.raft.campaign()
+    fleet[1].node.sides[0].shard.raft.campaign()
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    run(fleet, 3000)
+    key = next(key for key in KEYS if place_of(key.encode(), cast(SplitWorld, fleet[1])) == 0)
+    put_back = fleet[1].copy()
+    fleet.cut(3)
+    assert move(fleet, 1, 1, 3, 4) == b"OK"
+    run(fleet, 1000)
+    assert fleet[2].node.shard.raft.conf.is_unknown
+    assert say(fleet, fleet[1].connect(), f"SET {key} v") == [b"OK"]
+    fleet.kill(1)
+    fleet.kill(4)
+    put_back()
+    fleet.heal()
+    fleet.start(1)
+    run(fleet, 30_000)
+    assert not any(fleet[node].node.serves for node in (1, 2, 3))
+    fleet.start(4)
+    run(fleet, 10_000)
+    assert say(fleet, fleet[4].connect(), f"GET {key}") == [b"v"]
+
+
+@pytest.mark.parametrize("is_new_to_second", [False, True])
+def test_who_has_lost_a_new_shard_with_its_disk_waits_for_all_who_may_know_what_it_had(is_new_to_second: bool) -> None:
+    """The third node had acknowledged what the first has written. The second lacks that, and has never heard of it:
+    those who do not hold the shard have. If the shard is new to the second, both count as forgetful (seed 454552)."""
+    fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet[4].node.config.raft.campaign()
+    fleet[1].node.sides[0].shard.raft.campaign()
+    run(fleet, 3000)
+    put_back = fleet[3].copy()
+    fleet.cut_between(2, 3)
+    if is_new_to_second:
+        fleet.cut(2)
+    assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
+    run(fleet, 8000)
+    fleet.cut(2)
+    new = fleet[1].node.sides[2]
+    assert new.shard.raft.conf.voters == (1, 2, 3)
+    key = next(key for key in KEYS if fleet[1].node.slot_map.places[key_slot(key.encode())] == 2)
+    assert say(fleet, fleet[1].connect(), f"SET {key} v") == [b"OK"]
+    fleet.kill(1)
+    fleet.kill(3)
+    put_back()
+    fleet.heal()
+    fleet.start(3)
+    run(fleet, 30_000)
+    assert len(fleet[3].node.sides) == 3
+    assert not any(fleet[node].node.sides[2].serves for node in (2, 3))
+    fleet.start(1)
+    run(fleet, 10_000)
+    assert say(fleet, fleet[4].connect(), f"GET {key}") == [b"v"]
+
+
+def test_who_syncs_every_write_and_has_forgotten_some_waits_though_the_config_table_shows_nothing() -> None:
+    """No power cut has done that, so the absent voter may have days that are missing here."""
+    fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet[4].node.config.raft.campaign()
+    fleet[1].node.sides[0].shard.raft.campaign()
+    run(fleet, 3000)
+    fleet.cut(2)
+    assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
+    run(fleet, 8000)
+    put_back = fleet[3].copy()
+    key = next(key for key in KEYS if fleet[1].node.slot_map.places[key_slot(key.encode())] == 2)
+    assert say(fleet, fleet[1].connect(), f"SET {key} v") == [b"OK"]
+    run(fleet, 500)
+    fleet.kill(1)
+    fleet.kill(3)
+    put_back()
+    fleet.heal()
+    fleet.start(3)
+    run(fleet, 20_000)
+    assert not any(fleet[node].node.sides[2].serves for node in (2, 3))
+    fleet.start(1)
+    run(fleet, 10_000)
+    assert say(fleet, fleet[4].connect(), f"GET {key}") == [b"v"]
+
+
+def test_who_had_forgotten_something_when_it_let_go_waits_for_the_others_when_it_is_back() -> None:
+    """What it had acknowledged may count where an old snapshot lets it in again; meanwhile it keeps nobody awake."""
+    fleet = Fleet(4, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS)
+    fleet[4].node.config.raft.campaign()
+    fleet[1].node.sides[0].shard.raft.campaign()
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    run(fleet, 3000)
+    key = next(key for key in KEYS if place_of(key.encode(), cast(SplitWorld, fleet[1])) == 0)
+    put_back = fleet[3].copy()
+    assert say(fleet, fleet[1].connect(), f"SET {key} v") == [b"OK"]
+    run(fleet, 1000)
+    fleet.kill(3)
+    put_back()
+    fleet.cut_between(2, 3)
+    fleet.start(3)
+    run(fleet, 3000)
+    assert fleet[3].node.memory.status()
+    assert move(fleet, 1, 1, 2, 4) == b"OK"
+    run(fleet, 1000)
+    for _ in range(2):
+        raft = fleet[3].node.shard.raft
+        assert raft.conf.is_unknown
+        assert raft.forgetful
+        assert fleet[3].node.memory.status() == ""
+        assert not any(fleet[node].node.memory.is_forgetful(NodeId(3)) for node in (1, 3, 4))
+        fleet.kill(3)
+        fleet.start(3)
+        run(fleet, 1000)
+    fleet.heal()
+    assert move(fleet, 1, 1, 2, 3) == b"OK"
+    run(fleet, 1000)
+    assert not fleet[3].node.shard.raft.forgetful
+    assert say(fleet, fleet[3].connect(), f"GET {key}") == [b"v"]
+
+
+def test_a_node_that_is_put_back_to_when_it_had_a_shard_lets_go_of_it_again(fleet: Fleet) -> None:
+    """The table says no more that it has anything of it; so nobody brings it up to date, and it would lie there for
+    ever."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    assert say(fleet, fleet[1].connect(), *[f"SET {key} 1" for key in KEYS]) == [b"OK"] * len(KEYS)
+    run(fleet, 1000)
+    put_back = fleet[3].copy()
+    assert move(fleet, 2, 1, 4) == b"OK"
+    run(fleet, 3000)
+    assert fleet[1].node.config.table.shards[GroupId(2)].left == ()
+    assert holders(fleet, 1) == [1, 4]
+    fleet.kill(3)
+    put_back()
+    fleet.start(3)
+    run(fleet, 10_000)
+    assert fleet[3].node.sides[1].shard.raft.conf.is_unknown
+    assert holders(fleet, 1) == [1, 4]
+    assert fleet[3].node.memory.status() == ""
+    assert say(fleet, fleet[3].connect(), *[f"GET {key}" for key in KEYS]) == [b"1"] * len(KEYS)
+
+
+def test_who_has_lost_a_new_shard_with_its_disk_elects_nobody_of_those_who_held_it_first() -> None:
+    """The second node has not heard that the shard is on others now, nor that the third had ever begun it."""
+    fleet = Fleet(7, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet[6].node.config.raft.campaign()
+    fleet[1].node.sides[0].shard.raft.campaign()
+    run(fleet, 3000)
+    put_back = fleet[3].copy()
+    fleet.cut_between(2, 3)
+    assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
+    run(fleet, 5000)
+    sides = [fleet[node].node.sides[2] for node in (1, 2, 3)]
+    assert [side.shard.raft.conf.voters for side in sides] == [(1, 2, 3)] * 3
+    fleet.cut(2)
+    client = fleet[1].connect()
+    client.ask("REDRAFT REPLICAS 3 1 4 5")
+    assert answers(fleet, client) == [b"OK"]
+    run(fleet, 3000)
+    fleet.kill(3)
+    put_back()
+    fleet.heal()
+    for other in (1, 4, 5, 6, 7):
+        fleet.cut_between(2, other)
+    for other in (1, 4, 5):
+        fleet.cut_between(3, other)
+    fleet.start(3)
+    while len(fleet[3].node.sides) < 3:
+        run(fleet, RAFT_TICK_MS)
+    fleet.cut(2, 3)
+    run(fleet, 10_000)
+    assert not fleet[2].node.sides[2].serves
+    fleet.heal()
+    run(fleet, 5000)
+    assert fleet[2].node.sides[2].shard.raft.conf.is_unknown
+
+
+def test_a_shard_moves_to_other_nodes_and_those_that_had_it_let_go(fleet: Fleet) -> None:
+    client = fleet[4].connect()
+    assert say(fleet, client, *[f"SET {key} 1" for key in KEYS]) == [b"OK"] * len(KEYS)
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    assert move(fleet, 1, 3, 4) == b"OK"
+    run(fleet, 1000)
+    record = fleet[1].node.config.table.shards[FIRST_SHARD_GROUP]
+    assert (record.replicas, record.leaving, record.left) == ((3, 4), (), ())
+    assert holders(fleet, 0) == [3, 4]
+    for node in (1, 2):
+        raft = fleet[node].node.sides[0].shard.raft
+        assert (raft.last_index, raft.conf.is_unknown) == (0, True)
+    for node in (1, 2, 3):
+        assert say(fleet, fleet[node].connect(), "DBSIZE") == [len(KEYS)]
+    fleet.kill(1)
+    fleet.start(1)
+    run(fleet, 10 * RAFT_TICK_MS)
+    assert say(fleet, fleet[1].connect(), "DBSIZE") == [len(KEYS)]
+    assert holders(fleet, 0) == [3, 4]
+
+
+def test_a_shard_is_not_let_go_of_while_a_thread_reads_a_snapshot_of_it(fleet: Fleet) -> None:
+    """Its files would be gone, and the node would say all the same that they can be installed."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    side = fleet[1].node.sides[0]
+    side.reads_snapshot = True
+    assert move(fleet, 1, 3, 4) == b"OK"
+    run(fleet, 1000)
+    assert not side.shard.raft.conf.is_unknown
+    side.reads_snapshot = False
+    run(fleet, 1000)
+    assert side.shard.raft.conf.is_unknown
+    assert fleet[1].node.config.table.shards[FIRST_SHARD_GROUP].left == ()
+
+
+def test_who_waits_at_a_node_that_lets_a_shard_go_waits_on(fleet: Fleet) -> None:
+    """For a moment that node does not know who leads the shard."""
+    key = next(key for key in KEYS if place(fleet, key) == 1)
+    client = fleet[4].connect()
+    assert say(fleet, client, f"BLPOP {key} 0") == []
+    assert fleet[3].node.sides[1].serves
+    assert move(fleet, 2, 3, 1) == b"OK"
+    run(fleet, 6000)
+    assert not fleet[4].node.sides[1].shard.is_held
+    assert client.replies() == []
+    assert say(fleet, fleet[2].connect(), f"RPUSH {key} element") == [1]
+    assert client.replies() == [[key.encode(), b"element"]]
+
+
+def test_a_node_whose_table_is_old_keeps_a_shard_that_it_was_given_again(fleet: Fleet) -> None:
+    """It has a snapshot and the log behind it, is started again, and hears nobody. Of what was committed since it knows
+    nothing yet: by its table it was taken out of the shard, and has yet to let go."""
+    client = fleet[4].connect()
+    assert say(fleet, client, *[f"SET {key} 1" for key in KEYS]) == [b"OK"] * len(KEYS)
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    assert move(fleet, 1, 3, 4) == b"OK"
+    run(fleet, 1000)
+    for node in (3, 4):
+        fleet[node].node.sides[0].flusher.request()
+    run(fleet, 1000)
+    assert move(fleet, 1, 1, 4) == b"OK"
+    run(fleet, 1000)
+    assert holders(fleet, 0) == [1, 4]
+    world = fleet[1]
+    fleet.kill(1)
+    fleet.cut(1)
+    removed = next(
+        table.version for table in world.node.config.tables[1:] if NodeId(1) in table.shards[FIRST_SHARD_GROUP].left
+    )
+    forget_commits(world.config_log, index_of_table(world.config_log, removed))
+    forget_commits(world.log, world.log.start.index)
+    fleet.start(1)
+    assert NodeId(1) in world.node.config.table.shards[FIRST_SHARD_GROUP].left
+    run(fleet, 1000)
+    assert holders(fleet, 0) == [1, 4]
+    fleet.heal()
+    run(fleet, 1000)
+    assert say(fleet, world.connect(), "DBSIZE") == [len(KEYS)]
+    assert holders(fleet, 0) == [1, 4]
+
+
+def test_a_leader_whose_table_is_old_adds_no_node_that_is_said_to_have_left(fleet: Fleet) -> None:
+    """The third node is given a shard and loses it again before the leader has taken a step, so no member changes. The
+    next leader knows only that it was given the shard. It would make a voter of a node that is about to let go."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    run(fleet, 20 * RAFT_TICK_MS)
+    first, behind = fleet[1].node, fleet[2].node
+    side = first.sides[0]
+    with mock.patch.object(first.placing, "_place"):
+        first.changes.ask(Place(FIRST_SHARD_GROUP, (NodeId(2), NodeId(3))), lambda _: None)
+        run(fleet, 2 * RAFT_TICK_MS)
+    with deaf(behind.config.raft), mock.patch.object(fleet[3].node.placing, "_let_go"):
+        first.changes.ask(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(2))), lambda _: None)
+        fleet.settle()
+        run(fleet, 40 * RAFT_TICK_MS)
+        assert first.config.table.shards[FIRST_SHARD_GROUP].left == (3,)
+        side.leadership.hand_over(side.shard.raft, behind.id)
+        side.stir()
+        run(fleet, 40 * RAFT_TICK_MS)
+        assert behind.sides[0].shard.raft.leader is not None
+        assert behind.config.table.shards[FIRST_SHARD_GROUP].replicas == (2, 3)
+        assert behind.sides[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2)))
+
+
+def test_a_leader_that_was_held_up_does_not_make_itself_the_only_voter_unheard(fleet: Fleet) -> None:
+    """A copy of its directory may have taken its place meanwhile, and have elected a leader with the other voter."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    run(fleet, 20 * RAFT_TICK_MS)
+    node = fleet[1].node
+    raft = node.sides[0].shard.raft
+    with mock.patch.object(node.placing, "_place"):
+        node.changes.ask(Place(FIRST_SHARD_GROUP, (NodeId(1),)), lambda _: None)
+        run(fleet, 2 * RAFT_TICK_MS)
+    fleet.cut(1)
+    fleet.pass_time(3000, paused=(1,))
+    assert raft.leader is not None
+    node.placing.look_soon()
+    run(fleet, 3000)
+    assert raft.conf.voters == (1, 2)
+    fleet.heal()
+    run(fleet, 10_000)
+    assert raft.conf == ConfState(voters=(NodeId(1),))
+
+
+def test_what_a_node_acknowledges_is_of_its_process_also_where_that_had_nothing_of_the_shard_before(
+    fleet: Fleet,
+) -> None:
+    """Else it would be taken for one that has forgotten it."""
+    node = fleet[1].node
+    assert node.memory.others.known(NodeId(3), FIRST_SHARD_GROUP) == Remembered()
+    node.config.tables.append(node.config.table.after(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(3)))))
+    assert node.memory.others.known(NodeId(3), FIRST_SHARD_GROUP).token == fleet[3].node.run_id
+
+
+def forget_commits(log: MemoryStorage, commit: int) -> None:
+    """A commit index need not be durable."""
+    log.hard_state = structs.replace(log.hard_state, commit=Index(commit))
+
+
+def index_of_table(log: MemoryStorage, version: int) -> int:
+    """The entry that made a version of the config table."""
+    table = Table()
+    for entry in log.entries(log.first_index(), Index(log.last_index() + 1), 1 << 30):
+        if entry.kind is EntryKind.NORMAL:
+            table = table.after(decode_proposal(entry.data).change)
+        if table.version == version:
+            return entry.index
+    raise AssertionError(f"there is no version {version}")
+
+
+def test_a_node_that_is_taken_out_hands_over_all_that_it_has_before(fleet: Fleet) -> None:
+    client = fleet[4].connect()
+    assert say(fleet, client, *[f"SET {key} 1" for key in KEYS]) == [b"OK"] * len(KEYS)
+    leaving = fleet[3].connect()
+    say(fleet, leaving, "REDRAFT REMOVE 1")
+    assert answers(fleet, leaving) == [b"OK"]
+    table = fleet[2].node.config.table
+    assert sorted(table.nodes) == [2, 3, 4]
+    assert all(len(shard.replicas) == 2 and 1 not in shard.replicas for shard in table.shards.values())
+    fleet.kill(1)
+    assert say(fleet, client, "DBSIZE", *[f"INCR {key}" for key in KEYS]) == [len(KEYS), *[2] * len(KEYS)]
+
+
+def test_replicas_and_leaders_are_spread_when_it_is_asked_for(fleet: Fleet) -> None:
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    assert move(fleet, 1, 2, 3) == b"OK"
+    run(fleet, 1000)
+    assert say(fleet, fleet[1].connect(), "REDRAFT REBALANCE PLAN") == [[[b"id", 1, b"from", [2, 3], b"to", [1, 2]]]]
+    client = fleet[4].connect()
+    say(fleet, client, "REDRAFT REBALANCE")
+    assert answers(fleet, client) == [b"OK"]
+    assert say(fleet, client, "REDRAFT REBALANCE PLAN", "REDRAFT BALANCE-LEADERS") == [[], b"OK"]
+    run(fleet, 10 * RAFT_TICK_MS)
+    serving = [node for number in range(4) for node in fleet.worlds if fleet[node].node.sides[number].serves]
+    assert sorted(serving) == [1, 2, 3, 4]
+
+
+def test_shards_that_cannot_move_do_not_hold_up_those_that_can(fleet: Fleet) -> None:
+    """Two are on their way to a node that is gone by now, and two have lost a majority with it."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    fleet.kill(4)
+    for shard in (1, 3):
+        say(fleet, fleet[2].connect(), f"REDRAFT REPLICAS {shard} 1 4")
+    run(fleet, 1000)
+    shards = fleet[1].node.config.table.shards
+    assert [(shards[shard].replicas, shards[shard].leaving) for shard in (1, 3)] == [((1, 4), (2,))] * 2
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = True
+        world.settings.node_gone_after = 1
+    run(fleet, 10_000)
+    shards = fleet[1].node.config.table.shards
+    assert all(4 not in shard.replicas for shard in shards.values())
+    assert [shards[shard].replicas for shard in (1, 3)] == [(1, 2)] * 2
+
+
+@pytest.mark.parametrize(
+    ("words", "error"),
+    [
+        ("1 9", "ERR node 9 is not a member"),
+        ("7 1", "ERR there is no shard 7"),
+        ("x 1", "ERR shards and nodes are whole numbers from 1 on"),
+    ],
+)
+def test_what_cannot_be_is_refused(fleet: Fleet, words: str, error: str) -> None:
+    assert str(say(fleet, fleet[2].connect(), f"REDRAFT REPLICAS {words}")[0]) == error
+
+
+def test_nobody_hands_over_to_who_is_to_be_taken_out(fleet: Fleet) -> None:
+    node = fleet[1].node
+    assert [heir for _, heir in node.leadership.heirs(node.shard.raft)] == [2]
+    node.config.tables.append(node.config.table.after(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(3)))))
+    assert node.leadership.heirs(node.shard.raft) == []
+
+
+def test_a_pipeline_leaves_for_all_of_its_shards_in_one_tick(fleet: Fleet) -> None:
+    client = fleet[1].connect()
+    assert say(fleet, client, "SET first 1", "GET first") == [
+        b"OK",
+        b"1",
+    ]  # from here on it is known where their keys stand
+    client.ask(*[line for key in KEYS for line in (f"SET {key} {key}", f"GET {key}", "SET too many words")], "PING")
+    fleet.tick_all()
+    requests = [request for _, _, data in fleet.frames for request in decode_frame(data).requests]
+    led = {side.shard.group for side in fleet[1].node.sides if side.serves}
+    assert {request.group for request in requests if request.commands} == {1, 2, 3, 4} - led
+    fleet.settle()
+    wrong = ReplyError("ERR syntax error")
+    assert client.replies() == [reply for key in KEYS for reply in (b"OK", key.encode(), wrong)] + [b"PONG"]
+
+
+@pytest.mark.parametrize("policy", ["error", "close"])
+def test_a_pipeline_of_which_a_shard_has_lost_its_leader(fleet: Fleet, policy: str) -> None:
+    """With `close` the connection ends in place of the first answer that only tells of that."""
+    there, lost = (next(key for key in KEYS if place(fleet, key) == number) for number in (0, 1))
+    client = fleet[2].connect()
+    assert say(fleet, client, f"SET {there} 1", f"CLIENT ON-UNKNOWN-OUTCOME {policy}") == [b"OK", b"OK"]
+    fleet.kill(3)
+    client.ask(f"SET {there} 2", f"SET {lost} 2", f"GET {there}")
+    replies = answers(fleet, client, 3)
+    if policy == "close":
+        assert (replies, client.closed) == ([b"OK"], True)
+    else:
+        assert (replies[0], str(replies[1]).split()[0], replies[2], client.closed) == (
+            b"OK",
+            "CLUSTERDOWN",
+            b"2",
+            False,
+        )
+
+
+def test_who_waits_for_a_stream_elsewhere_hears_nothing_of_other_slots_that_move(fleet: Fleet) -> None:
+    run(fleet, 20 * RAFT_TICK_MS)  # until the cluster may use what its nodes know
+    stream, moved = (next(key for key in KEYS if key_slot(key.encode()) // 4096 == place) for place in (0, 1))
+    client = fleet[4].connect()
+    assert say(fleet, client, f"XREAD BLOCK 0 STREAMS {stream} $") == []
+    slot = key_slot(moved.encode())
+    fleet[4].node.changes.ask(MoveSlots(((slot, slot),), GroupId(3)), lambda _: None)
+    run(fleet, 40 * RAFT_TICK_MS)
+    assert fleet[4].node.config.table.ended
+    assert client.replies() == []
+    assert say(fleet, fleet[1].connect(), f"XADD {stream} 1-1 f v") == [b"1-1"]
+    assert client.replies() == [[[stream.encode(), [[b"1-1", [b"f", b"v"]]]]]]
+
+
+def test_a_guest_that_has_a_guest_elsewhere_outlives_the_loss_of_that_node(fleet: Fleet) -> None:
+    """What another node has passed on is passed on once more where its slots have gone to another shard meanwhile."""
+    key = next(key for key in KEYS if place(fleet, key) == 0)
+    assert say(fleet, fleet[4].connect(), f"SET {key} 1") == [b"OK"]
+    node = fleet[1].node
+    [guest] = node.desk.guests
+    forwarding = node.sides[1].forwarding
+    forwarding.forward(ForwardedRequest(guest, [[b"GET", b"k"]]))
+    forwarding.step()
+    node.check()
+    fleet.kill(3)
+    run(fleet, RAFT_TICK_MS)
+    assert not forwarding._known
+
+
+def test_who_has_nothing_of_a_shard_does_not_call_its_leader_silent(fleet: Fleet) -> None:
+    """It hears who leads, and else nothing of the shard since it has let go of it."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    assert move(fleet, 1, 3, 4) == b"OK"
+    run(fleet, 5000)
+    old, new = (3, 4) if fleet[3].node.sides[0].serves else (4, 3)
+    side = fleet[old].node.sides[0]
+    side.leadership.hand_over(side.shard.raft, NodeId(new))
+    run(fleet, 1000)
+    for node in (1, 2):
+        change = fleet[node].node.sides[0].leadership.changes.kept[-1]
+        assert (change.leader, change.reason) == (new, f"node {old} gave it up, or others did not hear it")
+
+
+def test_shards_rest_also_at_nodes_that_have_nothing_of_them(fleet: Fleet) -> None:
+    run(fleet, 5000)
+    assert [len(world.node.awake) for world in fleet.worlds.values()] == [1] * 4
+    key = next(key for key in KEYS if place(fleet, key) == 3)
+    for asked in (1, 3):
+        assert say(fleet, fleet[asked].connect(), f"INCR {key}") == [1 if asked == 1 else 2]
+    run(fleet, 5000)
+    assert fleet[1].node.sides[3].rests
+    side = fleet[4].node.sides[3]
+    side.leadership.hand_over(side.shard.raft, NodeId(3))
+    side.stir()
+    run(fleet, 5000)
+    assert fleet[3].node.sides[3].shard.raft.leader is not None
+    assert fleet[1].node.sides[3].rests
+    assert say(fleet, fleet[1].connect(), f"INCR {key}") == [3]
+    fleet.kill(1)
+    fleet.start(1)
+    run(fleet, 5000)
+    assert [side.rests for side in fleet[1].node.sides] == [False, True, True, True]
+    assert say(fleet, fleet[1].connect(), f"INCR {key}") == [4]
+
+
+def test_a_leader_of_an_older_version_keeps_no_shard_awake_where_nothing_is_of_it(fleet: Fleet) -> None:
+    """It says in every tick that it leads."""
+    for _ in range(50):
+        for world in fleet.worlds.values():
+            for peer in world.node.peers.linked_to():
+                world.node.placing.on_link_opened(peer)
+        run(fleet, RAFT_TICK_MS)
+    assert [len(world.node.awake) for world in fleet.worlds.values()] == [1] * 4
+
+
+def test_a_node_of_an_older_version_hears_who_leads_a_shard_that_it_did_not_know_yet(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It does not keep what it is told of such a shard."""
+    fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet[4].node.config.raft.campaign()
+    fleet[1].node.sides[0].shard.raft.campaign()
+    run(fleet, 3000)
+    monkeypatch.setattr(fleet[5].node.incoming, "tell_leader", lambda side: None)
+    fleet.cut_between(4, 5)
+    assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
+    run(fleet, 3000)
+    assert len(fleet[5].node.sides) == 2
+    fleet.heal()
+    run(fleet, TELL_AGAIN_TICKS * RAFT_TICK_MS)
+    key = next(key for key in KEYS if fleet[1].node.slot_map.places[key_slot(key.encode())] == 2)
+    assert say(fleet, fleet[5].connect(), f"SET {key} v") == [b"OK"]
+
+
+def test_who_has_nothing_of_a_shard_hears_who_leads_it_also_where_there_are_no_more_nodes_than_replicas() -> None:
+    """People may have a shard on fewer of them."""
+    fleet = Fleet(3, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet[1].node.config.raft.campaign()
+    fleet[1].node.sides[0].shard.raft.campaign()
+    run(fleet, 3000)
+    assert move(fleet, 1, 1) == b"OK"
+    fleet.kill(2)
+    fleet.start(2)
+    run(fleet, 1000)
+    key = next(key for key in KEYS if place(fleet, key) == 0)
+    assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
+
+
+def test_a_script_that_only_reads_is_known_to_the_next_leader_as_well(fleet: Fleet) -> None:
+    """The log says nothing of it."""
+    key = next(key for key in KEYS if place(fleet, key) == 3)
+    client, sha = fleet[1].connect(), sha1(b"return(KEYS[1])")
+    assert say(fleet, client, f"EVAL_RO return(KEYS[1]) 1 {key}", f"EVALSHA_RO {sha} 1 {key}") == [key.encode()] * 2
+    side = fleet[4].node.sides[3]
+    side.leadership.hand_over(side.shard.raft, NodeId(3))
+    side.stir()
+    run(fleet, 1000)
+    assert fleet[3].node.sides[3].serves
+    assert say(fleet, client, f"EVALSHA_RO {sha} 1 {key}") == [key.encode()]
+
+
+def test_who_takes_out_a_node_without_which_a_shard_has_no_leader_is_told_that(fleet: Fleet) -> None:
+    """Each of its shards has two replicas, so the other one cannot go on alone."""
+    fleet.kill(1)
+    run(fleet, 3000)
+    client = fleet[3].connect()
+    say(fleet, client, "REDRAFT REMOVE 1")
+    [error] = answers(fleet, client)
+    assert "UNKNOWN it was not done in time: node 1 at 10.0.0.1:7000 is leaving, but nobody leads shard 1" in str(error)
+
+
+def test_who_has_left_is_told_of_when_the_config_group_is_back_though_the_shard_rests(fleet: Fleet) -> None:
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    run(fleet, 2000)
+    client = fleet[3].connect()
+    client.ask("REDRAFT REPLICAS 2 3")
+    run(fleet, 2 * RAFT_TICK_MS)
+    for node in (1, 2):
+        fleet.kill(node)
+    run(fleet, 20_000)
+    side, tables = fleet[3].node.sides[1], fleet[3].node.config.tables
+    assert (side.rests, side.shard.raft.conf.voters, tables[-1].shards[side.shard.group].leaving) == (True, (3,), (4,))
+    for node in (1, 2):
+        fleet.start(node)
+    run(fleet, 5000)
+    assert (tables[-1].shards[side.shard.group].leaving, tables[-1].shards[side.shard.group].left) == ((), ())
+
+
+def test_who_gets_a_shard_while_its_table_is_old_takes_no_write_for_slots_that_have_left(fleet: Fleet) -> None:
+    """The third node has the first shard's slots by a snapshot, and becomes a member only by a later entry."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    run(fleet, 20 * RAFT_TICK_MS)  # until the cluster may use what its nodes know
+    key, behind = next(key for key in KEYS if place(fleet, key) == 0), fleet[3].node
+    slot = key_slot(key.encode())
+    with deaf(behind.config.raft):
+        fleet[4].node.changes.ask(MoveSlots(((slot, slot),), GroupId(3)), lambda _: None)
+        run(fleet, 40 * RAFT_TICK_MS)
+        fleet[1].node.sides[0].flusher.request()
+        run(fleet, 1000)
+        assert move(fleet, 1, 1, 3) == b"OK"
+        run(fleet, 1000)
+        first = fleet[1].node.sides[0]
+        first.leadership.hand_over(first.shard.raft, behind.id)
+        first.stir()
+        run(fleet, 2 * RAFT_TICK_MS)
+        assert behind.sides[0].serves
+        client = fleet[3].connect()
+        client.ask(f"SET {key} v")
+        fleet.settle()
+    assert answers(fleet, client) == [b"OK"]
+    assert say(fleet, fleet[4].connect(), f"GET {key}") == [b"v"]
+
+
+def test_a_leader_whose_table_is_old_lets_scripts_have_the_slots_that_its_log_has_got(fleet: Fleet) -> None:
+    """Else half of a transaction is done: the third node's map has the slot at the first shard still."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    run(fleet, 20 * RAFT_TICK_MS)
+    key, other = [key for key in KEYS if place(fleet, key) == 0][:2]
+    slot, call = key_slot(key.encode()), "EVAL return(redis.call(unpack(ARGV)))"
+    with deaf(fleet[3].node.config.raft):
+        fleet[4].node.changes.ask(MoveSlots(((slot, slot),), GroupId(2)), lambda _: None)
+        run(fleet, 40 * RAFT_TICK_MS)
+        assert fleet[3].node.sides[1].serves
+        assert (fleet[3].node.slot_map.places[slot], fleet[1].node.slot_map.places[slot]) == (0, 1)
+        client = fleet[1].connect()
+        assert say(fleet, client, "MULTI", f"INCR {key}", f"{call} 1 {key} INCR {key}", "EXEC")[-1] == [1, 2]
+        assert "non local key" in str(say(fleet, client, f"{call} 1 {key} INCR {other}"))
+
+
+def test_a_new_leader_looks_again_at_a_write_that_it_took_before_it_had_applied_a_seal() -> None:
+    """The third node's map has the slot at its new shard already, so the seal changes nothing in that map."""
+    fleet = fleet_of_four()
+    key, heir = next(key for key in KEYS if place(fleet, key) == 0), fleet[3].node
+    slot, log = key_slot(key.encode()), heir.shard.raft._log
+    with (
+        mock.patch.object(log, "take_committed", return_value=[]),
+        mock.patch.object(log, "has_output", log.has_unstable),
+    ):
+        fleet[1].node.changes.ask(MoveSlots(((slot, slot),), GroupId(2)), lambda _: None)
+        run(fleet, 10 * RAFT_TICK_MS)
+        fleet[1].node.leadership.hand_over(fleet[1].node.shard.raft, heir.id)
+        fleet.settle()
+        assert (heir.shard.raft.leader_id, heir.serves, heir.slot_map.places[slot]) == (heir.id, False, 1)
+        by_old_map = Request(99, 1, 0, 2, pack((b"SET", key.encode(), b"v")), epoch=1)
+        heir.incoming.receive_frame(NodeId(2), Frame(requests=[by_old_map]))
+        assert heir.forwarding.held
+    run(fleet, 2 * RAFT_TICK_MS)
+    assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
+
+
+def test_a_leader_whose_table_has_one_shard_still_takes_no_write_for_slots_that_have_left() -> None:
+    fleet = Fleet(world=WorldOfOne)
+    fleet.elect()
+    know_each_other(fleet)
+    key, behind = next(key for key in KEYS if key_slot(key.encode()) >= 8192), fleet[3].node
+    with deaf(behind.config.raft):
+        fleet[1].connect().ask("REDRAFT SPLIT 1")
+        run(fleet, 3000)
+        assert fleet[1].node.slot_map.places[key_slot(key.encode())] == 1
+        fleet[1].node.leadership.hand_over(fleet[1].node.shard.raft, behind.id)
+        run(fleet, 2 * RAFT_TICK_MS)
+        assert behind.serves
+        client = fleet[3].connect()
+        client.ask(f"SET {key} v")
+        fleet.settle()
+    assert answers(fleet, client) == [b"OK"]
+    assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
+
+
+def test_who_led_a_new_shard_and_stopped_before_it_had_noted_that_elects_nobody_who_lacks_its_entries() -> None:
+    """It still takes its log for new when it is back, and the only other node that has the write is down (seed
+    461895)."""
+    fleet = Fleet(3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet.elect()
+    know_each_other(fleet)
+    with mock.patch.object(fleet[2].node.memory, "_become_whole"):
+        assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
+        run(fleet, 8000)
+        assert fleet[2].node.sides[1].is_in_charge()
+        key = next(key for key in KEYS if fleet[1].node.slot_map.places[key_slot(key.encode())] == 1)
+        fleet.cut(1)
+        assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
+        fleet.kill(2)
+    fleet.kill(3)
+    fleet.heal()
+    fleet.start(2)
+    assert fleet[2].node.sides[1].shard.raft.forgetful
+    run(fleet, 30_000)
+    assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
+
+
+def test_the_first_leader_of_a_shard_sets_its_time_by_the_clocks_of_all_nodes() -> None:
+    """Two of the shard's three nodes have wrong clocks, and the cluster has no table yet (seed 462101)."""
+    fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS)
+    for node in (1, 3):
+        fleet[node].clock.wall_ms -= 60_000
+    fleet.pass_time(3 * RAFT_TICK_MS)
+    side = fleet[2].node.sides[0]
+    side.shard.raft.campaign()
+    fleet.settle()
+    assert side.shard.raft.leader is not None
+    assert not fleet[2].node.config.table.nodes
+    assert side.clocks.now_ms() == fleet[2].clock.now_ms()
+
+
+def test_who_has_forgotten_hears_who_took_the_place_of_a_node_that_has_left_the_cluster() -> None:
+    """Node 3 was down meanwhile, and node 2, which could name its successor, is gone."""
+    fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet.elect()
+    run(fleet, 4000)
+    assert fleet[1].node.shard.raft.conf.voters == (1, 2, 3)
+    put_back = fleet[1].copy()
+    fleet.kill(3)
+    client = fleet[1].connect()
+    client.ask("REDRAFT REMOVE 2")
+    assert answers(fleet, client) == [b"OK"]
+    fleet.kill(2)
+    (successor,) = {*fleet[1].node.shard.raft.conf.voters} - {1, 3}
+    key = next(key for key in KEYS if place(fleet, key) == 0)
+    client.ask(f"SET {key} v")
+    assert answers(fleet, client) == [b"OK"]
+    fleet.kill(1)
+    fleet.kill(successor)
+    put_back()
+    fleet.start(3)
+    fleet.start(1)
+    run(fleet, 8000)
+    assert [fleet[node].node.shard.raft.leader for node in (1, 3)] == [None, None]
+    fleet.start(successor)
+    run(fleet, 8000)
+    client = fleet[1].connect()
+    client.ask(f"GET {key}")
+    assert answers(fleet, client) == [b"v"]
+
+
+def fleet_that_knows_copies(*, node_gone_after: int) -> Fleet:
+    """Three nodes with one shard; the second has noted when its directory was made, so it would recognise a copy."""
+    fleet = Fleet(
+        3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False, node_gone_after=node_gone_after
+    )
+    fleet[2].born_ns = 1
+    fleet.kill(2)
+    fleet.start(2)
+    fleet.elect()
+    know_each_other(fleet)
+    return fleet
+
+
+def test_a_copy_that_was_made_while_a_log_was_new_does_not_take_that_log_for_the_first() -> None:
+    """Node 2 has acknowledged a write since, which only node 3 has, and that is down for longer than a node may be."""
+    fleet = fleet_that_knows_copies(node_gone_after=5)
+    with mock.patch.object(fleet[2].node.memory, "_become_whole"):
+        assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
+        run(fleet, 8000)
+        put_back = fleet[2].copy()
+        key = next(key for key in KEYS if fleet[1].node.slot_map.places[key_slot(key.encode())] == 1)
+        fleet.cut(1)
+    run(fleet, RAFT_TICK_MS)
+    assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
+    fleet.kill(2)
+    fleet.kill(3)
+    put_back()
+    fleet[2].born_ns = 2
+    fleet.heal()
+    fleet.start(2)
+    run(fleet, 12_000)
+    assert [fleet[node].node.sides[1].shard.raft.leader for node in (1, 2)] == [None, None]
+    fleet.start(3)
+    run(fleet, 8000)
+    assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
+
+
+def begin_second_shard(fleet: Fleet) -> None:
+    """Split the only shard, and go on until all nodes have a log of the new one."""
+    assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
+    while any(len(world.node.sides) < 2 for world in fleet.worlds.values()):
+        run(fleet, RAFT_TICK_MS)
+
+
+def test_who_has_forgotten_does_not_go_on_with_one_whose_log_is_merely_new() -> None:
+    """Node 3 has begun the shard and got nothing of it, node 2 has forgotten a write, and node 1 has that."""
+    fleet = fleet_that_knows_copies(node_gone_after=2)
+    begin_second_shard(fleet)
+    with deaf(fleet[3].node.sides[1].shard.raft):
+        run(fleet, 8000)
+        assert fleet[3].node.sides[1].shard.raft.forgetful
+        put_back = fleet[2].copy()
+        key = next(key for key in KEYS if fleet[2].node.slot_map.places[key_slot(key.encode())] == 1)
+        assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
+        fleet.kill(2)
+        fleet.kill(1)
+    put_back()
+    fleet[2].born_ns = 2
+    fleet.start(2)
+    run(fleet, 8000)
+    assert [fleet[node].node.sides[1].shard.raft.leader for node in (2, 3)] == [None, None]
+    fleet.start(1)
+    run(fleet, 8000)
+    assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
+    assert [world.node.memory.status() for world in fleet.worlds.values()] == ["", "", ""]
+
+
+def test_the_first_leader_of_a_shard_that_is_deposed_at_once_elects_nobody_who_lacks_its_entries() -> None:
+    """Neither a tick nor a standing comes between its first commit and the end of its term."""
+    fleet = Fleet(3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet.elect()
+    know_each_other(fleet)
+    begin_second_shard(fleet)
+    memory, raft = fleet[2].node.memory, fleet[2].node.sides[1].shard.raft
+    follow = memory._follow
+    with mock.patch.object(memory, "_follow", side_effect=lambda: raft.commit_index or follow()):
+        run(fleet, 8000)
+        assert fleet[2].node.sides[1].is_in_charge()
+        key = next(key for key in KEYS if fleet[1].node.slot_map.places[key_slot(key.encode())] == 1)
+        fleet.cut(1)
+        assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
+        fleet.kill(3)
+        raft.step(AppendReply(NodeId(1), raft.id, Term(raft.term + 1), Index(0), 0, rejected=True))
+    fleet.heal()
+    run(fleet, 8000)
+    assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
+
+
+def test_two_whose_logs_are_new_begin_a_shard_without_the_third() -> None:
+    fleet = Fleet(3, world=WorldOfOne, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet.elect()
+    know_each_other(fleet)
+    assert say(fleet, fleet[1].connect(), "REDRAFT SPLIT 1") == [[1]]
+    fleet.kill(3)
+    run(fleet, 10_000)
+    assert any(fleet[node].node.sides[1].is_in_charge() for node in (1, 2))
+
+
+class WorldOfSingles(SplitWorld):
+    """One with two shards, each of which one node holds."""
+
+    copies = 1
+
+
+def fleet_of_singles(size: int = 3) -> Fleet:
+    """The second node holds the second shard, which has the key `a`."""
+    fleet = Fleet(size, world=WorldOfSingles, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet[2].born_ns = 1
+    fleet.kill(2)
+    fleet.start(2)
+    fleet[1].node.config.raft.campaign()
+    run(fleet, 1000)
+    assert fleet[1].node.config.table.shards[GroupId(2)].replicas == (2,)
+    assert say(fleet, fleet[3].connect(), "SET a 1") == [b"OK"]
+    return fleet
+
+
+def test_who_has_nothing_of_a_shard_is_served_though_its_only_node_was_put_back_to_an_earlier_term() -> None:
+    """A leader takes a command that may wait only in the term that the sender knows, and a term never goes back."""
+    fleet = fleet_of_singles()
+    assert say(fleet, fleet[3].connect(), "RPUSH {a}list x") == [1]
+    put_back = fleet[2].copy()
+    for _ in range(3):
+        fleet.kill(2)
+        fleet.start(2)
+        run(fleet, 200)
+    fleet.kill(2)
+    put_back()
+    fleet.start(2)
+    run(fleet, 5000)
+    client = fleet[3].connect()
+    client.ask("BLPOP {a}list 0")
+    assert answers(fleet, client) == [[b"{a}list", b"x"]]
+
+
+def test_who_has_nothing_of_a_shard_learns_its_leader_though_its_nodes_were_put_back_to_an_earlier_term() -> None:
+    fleet = Fleet(5, world=WorldOfFew, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet[1].node.config.raft.campaign()
+    run(fleet, 3000)
+    holding = fleet[1].node.config.table.shards[GroupId(2)].replicas
+    assert holding == (3, 4)
+    key = next(key for key in KEYS if place(fleet, key) == 1)
+    assert say(fleet, fleet[1].connect(), f"SET {key} 1") == [b"OK"]
+    put_backs = [fleet[node].copy() for node in holding]
+    for node in (3, 4, 3, 4):
+        fleet.kill(node)
+        fleet.start(node)
+        fleet[7 - node].node.sides[1].stir()
+        run(fleet, 2000)
+    last = fleet[1].node.sides[1].shard.raft.leader_id
+    for node, put_back in zip(holding, put_backs, strict=True):
+        fleet.kill(node)
+        put_back()
+    for node in holding:
+        fleet.start(node)
+    with mock.patch.object(Balance, "hand_over"):  # else the lead might go back to the last leader
+        with mock.patch.object(fleet[last].node.sides[1].shard.raft, "campaign"):  # the other one is elected
+            run(fleet, 3000)
+        run(fleet, 5000)
+        client = fleet[1].connect()
+        client.ask(f"GET {key}")
+        assert answers(fleet, client) == [b"1"]
+
+
+def test_a_node_that_is_put_back_to_when_it_alone_had_a_shard_lets_go_of_it_if_its_term_is_an_earlier_one() -> None:
+    """Were it told the term by those who have nothing of the shard, it would elect itself in the next one."""
+    fleet = fleet_of_singles()
+    put_back = fleet[2].copy()
+    assert move(fleet, 2, 3) == b"OK"
+    assert say(fleet, fleet[3].connect(), "SET a 2") == [b"OK"]
+    run(fleet, 2000)
+    fleet.kill(3)
+    fleet.start(3)
+    run(fleet, 2000)
+    fleet.kill(2)
+    put_back()
+    fleet.start(2)
+    run(fleet, 3000)
+    assert holders(fleet, 1) == [3]
+    assert say(fleet, fleet[2].connect(), "GET a") == [b"2"]
+
+
+def forget_a_move(fleet: Fleet, put_back: Callable[[], None], *, is_copy: bool) -> None:
+    """The second shard goes from node 2 to node 3, which writes to it; then node 2 is stopped and put back."""
+    assert move(fleet, 2, 3) == b"OK"
+    assert say(fleet, fleet[3].connect(), "SET a 2") == [b"OK"]
+    run(fleet, 2000)
+    fleet.kill(2)
+    put_back()
+    fleet[2].born_ns += is_copy
+
+
+@pytest.mark.parametrize("is_copy", [False, True], ids=["whole disk", "copy of the directory"])
+def test_a_node_that_is_put_back_to_when_it_alone_had_a_shard_does_not_lead_it(is_copy: bool) -> None:
+    fleet = fleet_of_singles()
+    forget_a_move(fleet, fleet[2].copy(), is_copy=is_copy)
+    fleet.start(2)
+    client = fleet[2].connect()
+    client.ask("INCR a")
+    assert answers(fleet, client) == [3]
+    run(fleet, 3000)
+    assert holders(fleet, 1) == [3]
+    assert say(fleet, fleet[1].connect(), "GET a") == [b"3"]
+    assert [world.node.memory.status() for world in fleet.worlds.values()] == ["", "", ""]
+
+
+@pytest.mark.parametrize("is_copy", [False, True], ids=["whole disk", "copy of the directory"])
+def test_a_node_that_is_put_back_to_when_it_alone_had_a_shard_waits_for_who_may_have_it_now(is_copy: bool) -> None:
+    fleet = fleet_of_singles()
+    forget_a_move(fleet, fleet[2].copy(), is_copy=is_copy)
+    fleet.kill(3)
+    fleet.start(2)
+    run(fleet, 10_000)
+    assert fleet[2].node.sides[1].shard.raft.leader is None
+    fleet.start(3)
+    run(fleet, 5000)
+    assert holders(fleet, 1) == [3]
+    assert say(fleet, fleet[2].connect(), "GET a") == [b"2"]
+
+
+def test_a_node_that_is_put_back_to_before_a_shard_began_there_does_not_lead_it_empty() -> None:
+    fleet = fleet_of_singles()
+    put_back = fleet[2].copy()
+    assert say(fleet, fleet[2].connect(), "REDRAFT SPLIT 2") == [[1]]
+    run(fleet, 8000)
+    group = GroupId(3)
+    assert fleet[1].node.config.table.shards[group].replicas == (2,)
+    assert move(fleet, group, 3) == b"OK"
+    run(fleet, 2000)
+    fleet.kill(2)
+    put_back()
+    fleet.start(2)
+    for _ in range(5000 // RAFT_TICK_MS):
+        run(fleet, RAFT_TICK_MS)
+        assert all(side.shard.raft.leader is None for side in fleet[2].node.sides[group - FIRST_SHARD_GROUP :])
+    assert fleet[2].node.sides[-1].shard.raft.conf.is_unknown
+
+
+def test_the_only_node_of_a_shard_goes_on_with_a_copy_of_its_directory_when_it_has_heard_all() -> None:
+    fleet = fleet_of_singles()
+    fleet.kill(2)
+    fleet[2].born_ns += 1
+    fleet.start(2)
+    run(fleet, 3000)
+    assert say(fleet, fleet[1].connect(), "INCR a") == [2]
+    assert fleet[2].node.memory.status() == ""
+
+
+@pytest.mark.parametrize(("down", "most_ms"), [((), 100), ((1, 3), 2500)], ids=["all are up", "all others are down"])
+def test_the_only_node_of_a_shard_leads_it_soon_after_a_start(down: tuple[int, ...], most_ms: int) -> None:
+    fleet = fleet_of_singles()
+    for node in (2, *down):
+        fleet.kill(node)
+    fleet.start(2)
+    run(fleet, most_ms)
+    assert say(fleet, fleet[2].connect(), "INCR a") == [2]
+
+
+def test_a_copy_from_before_the_first_election_does_not_lead_a_shard_that_has_gone_elsewhere() -> None:
+    """Its config table is empty, so only its config group says who else there is."""
+    fleet = Fleet(3, world=WorldOfSingles, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
+    fleet[2].born_ns = 1
+    fleet.kill(2)
+    fleet.start(2)
+    put_back = fleet[2].copy()
+    fleet[1].node.config.raft.campaign()
+    run(fleet, 3000)
+    forget_a_move(fleet, put_back, is_copy=True)
+    fleet.cut(2)
+    fleet.start(2)
+    run(fleet, 5000)
+    assert fleet[2].node.sides[1].shard.raft.leader is None
+
+
+@pytest.mark.parametrize("is_copy", [False, True], ids=["whole disk", "copy of the directory"])
+def test_one_of_two_voters_that_is_put_back_to_before_it_had_the_shard_elects_the_other(
+    fleet: Fleet, is_copy: bool
+) -> None:
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    fleet[1].born_ns = 1
+    fleet.kill(1)
+    fleet.start(1)
+    run(fleet, 2000)
+    put_back = fleet[1].copy()
+    assert move(fleet, 2, 1, 3) == b"OK"
+    key = next(key for key in KEYS if place(fleet, key) == 1)
+    assert say(fleet, fleet[2].connect(), f"SET {key} v") == [b"OK"]
+    run(fleet, 1000)
+    fleet.kill(1)
+    fleet.kill(3)
+    put_back()
+    fleet[1].born_ns += is_copy
+    fleet.start(1)
+    fleet.start(3)
+    run(fleet, 8000)
+    client = fleet[2].connect()
+    client.ask(f"APPEND {key} w")
+    assert answers(fleet, client) == [2]
+    run(fleet, 1000)
+    assert holders(fleet, 1) == [1, 3]
+
+
+def test_a_shard_that_was_held_back_at_a_start_is_handed_over_at_once_later() -> None:
+    fleet = fleet_of_singles()
+    fleet.kill(2)
+    fleet.start(2)
+    run(fleet, 3000)
+    fleet[1].connect().ask("REDRAFT REPLICAS 2 3")
+    leaderless_ms = 0
+    for _ in range(4000 // RAFT_TICK_MS):
+        run(fleet, RAFT_TICK_MS)
+        leaderless_ms += RAFT_TICK_MS * all(fleet[node].node.sides[1].shard.raft.leader is None for node in (2, 3))
+    assert holders(fleet, 1) == [3]
+    assert leaderless_ms < 200
+
+
+@pytest.mark.parametrize("at_once", [False, True], ids=["one by one", "all at once"])
+def test_copies_of_all_directories_are_said_to_lose_something_only_if_nobody_remembers(at_once: bool) -> None:
+    fleet = fleet_of_singles()
+    for node in (1, 3):
+        fleet[node].born_ns = 1
+        fleet.kill(node)
+        fleet.start(node)
+        run(fleet, 1500)
+    for nodes in [(1, 3, 2)] if at_once else [(1,), (3,), (2,)]:
+        for node in nodes:
+            fleet.kill(node)
+            fleet[node].born_ns += 1
+        for node in nodes:
+            fleet.start(node)
+        run(fleet, 4000)
+    assert say(fleet, fleet[1].connect(), "INCR a") == [2]
+    assert ("most voters of shard 2 may have forgotten" in fleet[2].node.memory.status()) is at_once
+
+
+def test_a_node_that_is_given_a_shard_while_it_waits_to_let_go_of_it_keeps_what_it_acknowledges(fleet: Fleet) -> None:
+    """It was put back to when it had the shard, and a flush of that takes long."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    run(fleet, 1000)
+    put_back = fleet[3].copy()
+    assert move(fleet, 2, 1, 4) == b"OK"
+    run(fleet, 3000)
+    fleet.kill(3)
+    put_back()
+    fleet.start(3)
+    side, key = fleet[3].node.sides[1], next(key for key in KEYS if place(fleet, key) == 1)
+    with mock.patch.object(side.flusher, "uses_image", return_value=True):
+        run(fleet, 10_000)
+        assert side.replica.is_deaf
+        client = fleet[1].connect()
+        with deaf(fleet[3].node.config.raft):  # it asks for the newest table once more, behind this change
+            client.ask("REDRAFT REPLICAS 2 3")
+            run(fleet, 2 * LOOK_TICKS * RAFT_TICK_MS)
+        run(fleet, 3000)
+        writer = fleet[1].connect()
+        writer.ask(f"SET {key} acknowledged")
+        assert answers(fleet, writer) == [b"OK"]
+    side.stir()
+    run(fleet, 5000)
+    assert holders(fleet, 1) == [3]
+    assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"acknowledged"]
+
+
+def test_a_digest_that_finds_damage_when_its_shard_has_come_to_rest_is_answered() -> None:
+    fleet = fleet_of_singles()
+    world, side = fleet[2], fleet[2].node.sides[1]
+    run(fleet, 1000)
+    client = world.connect()
+    with mock.patch.object(side.flusher._storage, "digest", return_value=mock.Mock(side_effect=DamagedDataError("it"))):
+        client.ask("REDRAFT DIGEST 2")
+        while not side.flusher._digests:
+            world.run_jobs()
+            fleet.pass_time(RAFT_TICK_MS)
+    with mock.patch.object(world, "run_jobs"):
+        fleet.pass_time(30_000)
+    assert side.rests
+    assert not side.is_visited
+    for _ in range(10):
+        world.run_jobs()
+        fleet.pass_time(RAFT_TICK_MS)
+    assert [reply[0] for reply in client.replies()] == [b"applied-index"]
+
+
+def test_the_only_node_of_a_shard_ends_the_waits_that_it_finds_in_its_log_at_a_start() -> None:
+    """Else the next element would be popped for a client that is gone (seed 467141)."""
+    fleet = fleet_of_singles()
+    committed = fleet[2].node.sides[1].shard.raft.commit_index
+    assert say(fleet, fleet[2].connect(), "BLPOP {a}queue 0") == []
+    fleet.kill(2)
+    forget_commits(fleet[2].storages[GroupId(2)].log, committed)
+    fleet.start(2)
+    shard = fleet[2].node.sides[1].shard
+    with mock.patch("redraft.raft.leader.Leader.on_persisted"):  # as if its first fsync took long
+        run(fleet, 500)
+        assert shard.raft.leader is not None
+        assert shard.applied.index == committed
+    shard.raft.leader.on_persisted()
+    run(fleet, 1000)
+    assert say(fleet, fleet[2].connect(), "RPUSH {a}queue e", "LPOP {a}queue") == [1, b"e"]
+
+
+def test_one_of_two_voters_that_has_forgotten_nothing_but_its_shard_elects_the_other(fleet: Fleet) -> None:
+    """Its config log is as it was, so only what the other voter remembers of the shard tells it (seed 469969)."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+    run(fleet, 2000)
+    key = next(key for key in KEYS if place(fleet, key) == 1)
+    with deaf(fleet[2].node.config.raft):
+        put_back = fleet[2].copy()
+        fleet[3].connect().ask("REDRAFT REPLICAS 2 2 3")
+        run(fleet, 3000)
+        assert fleet[2].node.sides[1].shard.raft.conf == ConfState(voters=(NodeId(2), NodeId(3)))
+        assert say(fleet, fleet[3].connect(), f"SET {key} v") == [b"OK"]
+        fleet.kill(2)
+    fleet.kill(3)
+    put_back()
+    fleet.start(2)
+    fleet.start(3)
+    run(fleet, 8000)
+    client = fleet[3].connect()
+    client.ask(f"APPEND {key} w")
+    assert answers(fleet, client) == [2]
+
+
+def test_a_new_voter_that_leads_and_rests_before_its_next_look_tells_who_has_left(fleet: Fleet) -> None:
+    """Seed 467996."""
+    for world in fleet.worlds.values():
+        world.settings.auto_rebalance = False
+        world.node.resting.patience_ticks = 0
+    run(fleet, 1000)
+    heir, leader = fleet[1].node, fleet[3].node.sides[1]
+    with mock.patch.object(fleet[3].node.placing, "_tell_who_left"):
+        with deaf(heir.sides[1].shard.raft):
+            fleet[3].connect().ask("REDRAFT REPLICAS 2 1 3")
+            run(fleet, 1000)
+        with mock.patch.object(heir.placing, "tick"):
+            run(fleet, 2000)
+            leader.leadership.hand_over(leader.shard.raft, heir.id)
+            run(fleet, 1000)
+    assert heir.sides[1].shard.raft.leader is not None
+    assert heir.sides[1].rests
+    assert heir.config.table.shards[GroupId(2)].leaving == (4,)
+    run(fleet, 3000)
+    assert heir.config.table.shards[GroupId(2)].leaving == ()
+
+
+def name_a_second_voter_unheard(fleet: Fleet) -> None:
+    """The second shard is to go from node 2 to node 3, which does not get the entry that makes it a voter."""
+    leader, learner = (fleet[node].node.sides[1].shard.raft for node in (2, 3))
+    say(fleet, fleet[1].connect(), "REDRAFT REPLICAS 2 3")
+    step = learner.step
+
+    def step_until_it_would_vote(message: Any) -> None:
+        if not leader.conf.is_voter(learner.id):
+            step(message)
+
+    with mock.patch.object(learner, "step", step_until_it_would_vote):
+        run(fleet, 1000)
+    assert (leader.conf.voters, learner.conf.voters) == ((2, 3), (2,))
+
+
+@pytest.mark.parametrize("comes_back", [True, False], ids=["the absent node comes", "it counts as gone"])
+def test_the_only_voter_that_has_named_a_second_one_and_is_put_back_hears_all_nodes(comes_back: bool) -> None:
+    """In a life that it has forgotten, it may have given the shard to any of them."""
+    fleet = fleet_of_singles(5)
+    name_a_second_voter_unheard(fleet)
+    fleet.kill(2)
+    fleet.kill(4)
+    fleet[2].born_ns += 1
+    fleet.start(2)
+    run(fleet, 8000)
+    assert [fleet[node].node.sides[1].shard.raft.leader for node in (2, 3)] == [None, None]
+    if comes_back:
+        fleet.start(4)
+    else:
+        fleet[2].settings.node_gone_after = 1
+    run(fleet, 8000)
+    assert say(fleet, fleet[1].connect(), "GET a") == [b"1"]
+
+
+def test_the_only_voter_that_has_named_a_second_one_takes_no_former_voter_for_a_candidate() -> None:
+    fleet = fleet_of_singles(5)
+    client = fleet[1].connect()
+    say(fleet, client, "REDRAFT REPLICAS 2 2 4 5")
+    run(fleet, 3000)
+    fleet.kill(4)  # so it lets go with a log by which it votes
+    say(fleet, client, "REDRAFT REPLICAS 2 2")
+    run(fleet, 4000)
+    fleet.start(4)
+    run(fleet, 4000)
+    name_a_second_voter_unheard(fleet)
+    fleet.kill(2)
+    fleet[2].born_ns += 1
+    fleet.start(2)
+    run(fleet, 8000)
+    assert say(fleet, fleet[1].connect(), "GET a") == [b"1"]
+
+
+def test_a_former_holder_whose_other_voter_has_left_waits_for_who_has_the_shard_now() -> None:
+    fleet = fleet_of_singles(5)
+
+    def hold_at(*nodes: int) -> None:
+        fleet[1].node.changes.ask(Place(GroupId(2), tuple(map(NodeId, nodes))), lambda _: None)
+        run(fleet, 3500)
+
+    hold_at(2, 3)
+    put_back = fleet[2].copy()
+    hold_at(2)
+    hold_at(4)
+    fleet.kill(2)
+    fleet.cut(4)
+    hold_at(2, 3, 5)
+    put_back()
+    fleet[2].born_ns += 1
+    fleet.start(2)
+    fleet[2].settings.node_gone_after = 2
+    run(fleet, 8000)
+    assert not fleet[2].node.memory.lost
+
+
+def test_a_former_holder_does_not_go_on_without_the_only_voter_that_is_to_get_two_more() -> None:
+    fleet = fleet_of_singles(5)
+    forget_a_move(fleet, fleet[2].copy(), is_copy=True)
+    fleet.cut(3)
+    fleet[1].node.changes.ask(Place(GroupId(2), (NodeId(2), NodeId(3), NodeId(4))), lambda _: None)
+    run(fleet, 500)
+    assert fleet[1].node.config.table.shards[GroupId(2)].replicas == (2, 3, 4)
+    fleet.start(2)
+    fleet[2].settings.node_gone_after = 2
+    run(fleet, 8000)
+    assert fleet[2].node.sides[1].shard.raft.leader is None
+
+
+def test_the_only_voter_that_has_named_a_second_one_and_is_put_back_leads_again() -> None:
+    """The second is a learner by its own log, so nobody else could (seed 471858)."""
+    fleet = fleet_of_singles()
+    name_a_second_voter_unheard(fleet)
+    fleet.kill(2)
+    fleet[2].born_ns += 1
+    fleet.start(2)
+    run(fleet, 8000)
+    assert holders(fleet, 1) == [3]
+    assert say(fleet, fleet[1].connect(), "GET a") == [b"1"]
+
+
+def test_a_former_holder_that_is_put_back_and_cut_off_for_long_does_not_lead_the_shard() -> None:
+    """To it the others count as gone, but they serve the shard (seed 472131)."""
+    fleet = fleet_of_singles()
+    forget_a_move(fleet, fleet[2].copy(), is_copy=True)
+    fleet.cut(2)
+    fleet.start(2)
+    fleet[2].settings.node_gone_after = 2
+    run(fleet, 8000)
+    assert fleet[2].node.sides[1].shard.raft.leader is None
+    fleet.heal()
+    run(fleet, 5000)
+    assert say(fleet, fleet[2].connect(), "GET a") == [b"2"]
+
+
+def test_a_former_holder_that_has_waited_long_does_not_go_by_its_old_table_when_it_hears_the_config_leader() -> None:
+    fleet = fleet_of_singles(5)
+    forget_a_move(fleet, fleet[2].copy(), is_copy=True)
+    fleet.cut(2)
+    fleet.start(2)
+    fleet[2].settings.node_gone_after = 2
+    fleet.heal_between(2, 4)
+    run(fleet, 8000)
+    assert fleet[1].node.config.leads()
+    fleet.heal_between(2, 1)
+    run(fleet, 4000)
+    assert fleet[2].node.sides[1].shard.raft.leader is None
+
+
+@pytest.mark.parametrize("is_given_back", [False, True], ids=["it is to leave", "its heir is to leave"])
+def test_a_former_holder_does_not_go_on_without_an_heir_that_has_not_told_the_table_yet(is_given_back: bool) -> None:
+    fleet = fleet_of_singles(5)
+    put_back = fleet[2].copy()
+    say(fleet, fleet[1].connect(), "REDRAFT REPLICAS 2 3")
+    with mock.patch.object(fleet[3].node.placing, "_tell_who_left"):
+        run(fleet, 2000)
+        assert fleet[3].node.sides[1].shard.raft.is_alone
+        fleet.cut(3)
+    assert say(fleet, fleet[3].connect(), "SET a 2") == [b"OK"]
+    fleet.kill(2)
+    if is_given_back:
+        fleet[1].node.changes.ask(Place(GroupId(2), (NodeId(2),)), lambda _: None)
+        run(fleet, 500)
+        assert fleet[1].node.config.table.shards[GroupId(2)].replicas == (2,)
+    put_back()
+    fleet[2].born_ns += 1
+    fleet.start(2)
+    fleet[2].settings.node_gone_after = 2
+    run(fleet, 8000)
+    assert fleet[2].node.sides[1].shard.raft.leader is None
+
+
+@pytest.mark.parametrize(("has_moved", "leads"), [(False, True), (True, False)], ids=["still its own", "moved away"])
+def test_the_only_voter_that_is_put_back_goes_on_without_a_node_only_if_the_table_names_it(
+    has_moved: bool, leads: bool
+) -> None:
+    fleet = fleet_of_singles(5)
+    put_back = fleet[2].copy()
+    if has_moved:
+        assert move(fleet, 2, 3) == b"OK"
+        run(fleet, 2000)
+    fleet.kill(2)
+    put_back()
+    fleet[2].born_ns += 1
+    fleet.kill(3)
+    fleet.start(2)
+    fleet[2].settings.node_gone_after = 2
+    run(fleet, 10_000)
+    assert (fleet[2].node.sides[1].shard.raft.leader is not None) == leads
+
+
+def test_the_only_voter_that_has_lost_all_of_a_shard_with_its_disk_says_so() -> None:
+    """Nothing is left of its log, and others remember that it had one (seed 471955)."""
+    fleet = fleet_of_singles()
+    put_back = fleet[2].copy()
+    assert say(fleet, fleet[2].connect(), "REDRAFT SPLIT 2") == [[1]]
+    run(fleet, 8000)
+    group = GroupId(3)
+    fleet.kill(2)
+    put_back()
+    fleet.start(2)
+    run(fleet, 8000)
+    assert f"most voters of shard {group} may have forgotten" in fleet[2].node.memory.status()

@@ -1,0 +1,55 @@
+"""Only a few shards of a node flush at a time, since each holds files open; the others follow in order."""
+
+from __future__ import annotations
+
+import pytest
+
+from redraft.node.replica.flusher import MOST_FLUSHES, Phase
+from support.shards import SplitWorld
+
+
+class WorldOfTen(SplitWorld):
+    """One with more shards than may flush at a time."""
+
+    shards = 10
+
+
+def flushing(world: SplitWorld) -> list[int]:
+    return [side.place for side in world.node.sides if side.flusher.phase is not Phase.IDLE]
+
+
+def written(**settings: object) -> SplitWorld:
+    """A node with new keys in each shard."""
+    world = WorldOfTen(**settings)  # type: ignore[arg-type]
+    world.finish()
+    world.connect().pipeline(*[f"SET key-{number} v" for number in range(200)])
+    world.settle()
+    return world
+
+
+@pytest.mark.parametrize("is_asked", [True, False], ids=["by BGSAVE", "by dirty keys"])
+def test_all_shards_are_flushed_a_few_at_a_time(is_asked: bool) -> None:
+    world = written() if is_asked else written(flush_dirty_keys=5)
+    if is_asked:
+        world.connect()("BGSAVE")
+        world.settle()
+    flushed: list[int] = []
+    while world.jobs:
+        assert len(flushing(world)) == min(MOST_FLUSHES, world.shards - len(flushed))
+        assert not world.node.wants_tick(), "those that wait cost nothing"
+        flushed += flushing(world)
+        world.run_jobs()
+        world.settle()
+    assert sorted(flushed) == [*range(world.shards)]
+    assert not any(side.shard.keyspace.dirty_keys() for side in world.node.sides)
+
+
+def test_the_repair_of_a_log_does_not_wait_for_other_shards() -> None:
+    world = written()
+    world.connect()("BGSAVE")
+    world.settle()
+    side = next(each for each in world.node.sides if each.place not in flushing(world))
+    side.flusher.cover_gap(side.shard.applied.index)
+    side.visit()
+    world.settle()
+    assert side.place in flushing(world)

@@ -1,0 +1,307 @@
+"""EVAL and its kin on three nodes."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import hiredis
+import pytest
+
+from redraft.node.scripts.busy_script import PATIENCE_NS
+from support.fleet import Fleet
+from support.processes import as_bytes
+from support.world import Client, World
+
+INCR = "return redis.call('INCR', KEYS[1])"
+
+
+def ask(fleet: Fleet, client: Client, *words: bytes | str | int) -> Any:
+    client.send(hiredis.pack_command(tuple(map(as_bytes, words))))
+    fleet.settle()
+    [reply] = client.replies()
+    return reply
+
+
+def risen(fleet: Fleet) -> Fleet:
+    fleet.pass_time(3000)
+    return fleet
+
+
+def test_a_script_that_one_node_has_seen_all_know_also_after_the_loss_of_the_leader(fleet: Fleet) -> None:
+    risen(fleet)
+    client = fleet[2].connect()
+    sha = ask(fleet, client, "SCRIPT", "LOAD", INCR)
+    assert ask(fleet, client, "EVAL", "return ARGV[1]", 0, "seen") == b"seen"
+    assert ask(fleet, fleet[3].connect(), "EVALSHA", sha, 1, "k") == 1
+    fleet.kill(1)
+    fleet.pass_time(3000)
+    for count, node in enumerate((2, 3), start=2):
+        other = fleet[node].connect()
+        assert ask(fleet, other, "EVALSHA", sha.upper(), 1, "k") == count
+        assert ask(fleet, other, "SCRIPT", "EXISTS", sha, "0" * 40) == [1, 0]
+    assert ask(fleet, other, "SCRIPT", "FLUSH") == b"OK"
+    assert str(ask(fleet, fleet[2].connect(), "EVALSHA", sha, 1, "k")).startswith("NOSCRIPT ")
+
+
+def test_a_follower_runs_what_only_reads(fleet: Fleet) -> None:
+    risen(fleet)
+    client = fleet[2].connect()
+    ask(fleet, client, "SET", "k", "v")
+    calls = fleet[1].node.table.find(b"eval_ro")
+    assert calls is not None
+    assert ask(fleet, client, "EVAL_RO", "return {redis.call('GET', KEYS[1]), redis.call('DBSIZE')}", 1, "k") == [
+        b"v", 1,
+    ]  # fmt: skip
+    sha = b"e0e1f9fabfc9d4800c877a703b823ac0578ff8db"
+    assert ask(fleet, client, "EVAL_RO", "return 1", 0) == ask(fleet, client, "EVALSHA_RO", sha, 0) == 1
+    assert calls.calls == 0
+
+
+def test_what_a_script_publishes_is_heard_when_its_writes_can_be_seen(fleet: Fleet) -> None:
+    risen(fleet)
+    listener, client = fleet[3].connect(), fleet[1].connect()
+    listener.ask("SUBSCRIBE news")
+    fleet.settle()
+    listener.replies()
+    client.send(hiredis.pack_command((
+        b"EVAL", b"redis.call('SET', 'k', 'v') return redis.call('PUBLISH', 'news', 'changed')", b"0",
+    )))  # fmt: skip
+    fleet[1].tick()
+    assert listener.replies() == []
+    fleet.settle()
+    assert listener.replies() == [[b"message", b"news", b"changed"]]
+    assert client.replies() == [0]
+
+
+def test_time_is_another_one_for_each_script_and_stands_still_in_it(client: Client) -> None:
+    twice = "local a, b = redis.call('TIME'), redis.call('TIME') return {a[1] .. a[2], b[1] .. b[2]}"
+    times = [client("EVAL", twice, 0) for _ in range(5)]
+    assert all(first == second for first, second in times)
+    assert len({first for first, _ in times}) == 5
+
+
+def test_a_database_that_a_script_selects_is_its_own(client: Client) -> None:
+    script = "redis.call('SELECT', 3) redis.call('SET', 'k', 'three') return redis.call('GET', 'k')"
+    assert client("EVAL", script, 0) == b"three"
+    assert client("GET k") is None
+    assert client("EVAL_RO", "redis.call('SELECT', 3) return redis.call('GET', 'k')", 0) == b"three"
+    assert client("EVAL_RO", "return redis.call('GET', 'k')", 0) is None
+
+
+def test_no_script_writes_where_there_is_no_room() -> None:
+    client = World(maxmemory=1).connect()
+    text = "OOM command not allowed when used memory > 'maxmemory'."
+    client("SET a b")
+    assert str(client("EVAL", "return redis.call('SET', 'k', 'v')", 0)).startswith(text)
+    assert client("EVAL", "#!lua flags=allow-oom\nreturn redis.call('SET', 'k', 'v')", 0) == b"OK"
+    assert client("EVAL", "redis.call('DEL', 'k') return redis.call('SET', 'k', 'v')", 0) == b"OK"
+
+
+def test_a_script_with_flags_does_not_begin_where_it_may_not_write() -> None:
+    client = World(maxmemory=1).connect()
+    code = "#!lua name=lib\nredis.register_function('f', function() return 1 end)"
+    assert client("FUNCTION", "LOAD", code) == b"lib"
+    client("SET a b")
+    text = "OOM command not allowed when used memory > 'maxmemory'."
+    for call in ("EVAL", "EVAL_RO"):
+        assert str(client(call, "#!lua\nreturn 1", 0)) == text
+        assert client(call, "#!lua flags=no-writes\nreturn 1", 0) == client(call, "return 1", 0) == 1
+    assert str(client("FCALL f 0")) == str(client("FCALL_RO f 0")) == text
+
+
+def test_a_transaction_holds_scripts(client: Client) -> None:
+    client("SET n 1")
+    client("WATCH n")
+    client("MULTI")
+    client("EVAL", INCR, 1, "n")
+    client("INCR n")
+    assert client("EXEC") == [2, 3]
+
+
+def test_the_keys_of_a_call_are_known(client: Client) -> None:
+    assert client("COMMAND GETKEYS EVAL x 2 a b c") == [b"a", b"b"]
+    assert client("COMMAND GETKEYS EVALSHA x 1 a") == [b"a"]
+    assert client("COMMAND GETKEYS EVAL x 0 a") == []
+
+
+def test_scripts_last_through_a_restart(world: World) -> None:
+    sha = world.connect()("SCRIPT", "LOAD", INCR)
+    world.restart()
+    assert world.connect()("EVALSHA", sha, 1, "k") == 1
+    world.connect().ask("SAVE")
+    world.settle()
+    world.run_jobs()
+    assert world.image.point is not None
+    assert world.image.point.keyspace.library.scripts
+    world.restart()
+    assert world.connect()("EVALSHA", sha, 1, "k") == 2
+
+
+LIBRARY = """#!lua name=lib
+redis.register_function('write', function(keys, args) return redis.call('INCR', keys[1]) end)
+redis.register_function{function_name='read', callback=function(keys, args) return args end, flags={'no-writes'}}
+"""
+
+
+def test_functions_are_data_of_all_nodes(fleet: Fleet) -> None:
+    risen(fleet)
+    assert ask(fleet, fleet[2].connect(), "FUNCTION", "LOAD", LIBRARY) == b"lib"
+    assert ask(fleet, fleet[3].connect(), "FCALL", "write", 1, "k") == 1
+    assert ask(fleet, fleet[2].connect(), "FCALL_RO", "read", 0, "x") == [b"x"]
+    fleet.kill(1)
+    fleet.pass_time(3000)
+    client = fleet[2].connect()
+    assert ask(fleet, client, "FCALL", "write", 1, "k") == 2
+    assert ask(fleet, client, "FUNCTION", "DELETE", "lib") == b"OK"
+    assert str(ask(fleet, fleet[3].connect(), "FCALL", "write", 1, "k")) == "ERR Function not found"
+
+
+def test_functions_last_through_a_restart_and_flushall(world: World) -> None:
+    client = world.connect()
+    client("FUNCTION", "LOAD", LIBRARY)
+    client("FLUSHALL")
+    world.restart()
+    client = world.connect()
+    assert client("FCALL", "write", 1, "k") == 1
+    client.ask("SAVE")
+    world.finish()
+    world.restart()
+    assert world.connect()("FCALL", "write", 1, "k") == 2
+
+
+def test_a_library_that_replaces_another_is_the_one_that_is_called(client: Client) -> None:
+    client("FUNCTION", "LOAD", LIBRARY)
+    assert client("FCALL", "read", 0, "x") == [b"x"]
+    client("FUNCTION", "LOAD", "REPLACE", LIBRARY.replace("return args", "return 1"))
+    assert client("FCALL", "read", 0, "x") == 1
+
+
+def test_a_slow_script_is_in_the_slow_log_and_counted(client: Client) -> None:
+    client("CONFIG SET slowlog-log-slower-than 0")
+    client("EVAL", INCR, 1, "k")
+    client("CONFIG SET slowlog-log-slower-than -1")
+    assert [b"EVAL", INCR.encode(), b"1", b"k"] in [entry[3] for entry in client("SLOWLOG GET 10")]
+    assert b"cmdstat_eval:calls=1," in client("INFO commandstats")
+    assert b"number_of_cached_scripts:1" in client("INFO memory")
+
+
+def test_scripts_that_fail_and_those_of_transactions_are_counted(client: Client) -> None:
+    client.pipeline("CONFIG RESETSTAT", "CONFIG SET slowlog-log-slower-than 0", "SET text x")
+    client("EVAL", "return {err = 'MINE x'}", 0)
+    client("EVAL", "return redis.call('INCR', KEYS[1])", 1, "text")
+    client("EVAL_RO", "return redis.error_reply('READ x')", 0)
+    client.pipeline("MULTI", "GET text")
+    client("EVAL", "return {err = 'INSIDE x'}", 0)
+    client("EXEC")
+    client("CONFIG SET slowlog-log-slower-than -1")
+    told = client("INFO everything").decode()
+    errors = [line for line in told.split("\r\n") if line.startswith("errorstat_")]
+    assert errors == [f"errorstat_{code}:count=1" for code in ("ERR", "INSIDE", "MINE", "READ")]
+    figures = {line.split(":")[0]: line for line in told.split("\r\n") if line.startswith("cmdstat_eval")}
+    assert figures["cmdstat_eval"].startswith("cmdstat_eval:calls=3,")
+    assert figures["cmdstat_eval"].endswith("failed_calls=3")
+    assert figures["cmdstat_eval_ro"].endswith("failed_calls=1")
+    inside = [entry for entry in client("SLOWLOG GET -1") if b"INSIDE" in b" ".join(entry[3])]
+    assert [entry[4] for entry in inside] == [client.session.address.encode()]
+
+
+def test_scripts_are_shown_to_who_monitors(client: Client, other: Client) -> None:
+    other.ask("MONITOR")
+    client("EVAL", INCR, 1, "k")
+    client("EVAL", "redis.call('SELECT', 3) redis.pcall('GET') redis.pcall('NONE') return redis.call('GET', 'a')", 0)
+    client("EVAL_RO", "return redis.call('GET', 'a')", 0)
+    lines = [line.split(b" ", 1)[1] for line in other.replies()[1:]]
+    assert [line for line in lines if b"lua]" in line] == [
+        b'[0 lua] "INCR" "k"', b'[3 lua] "SELECT" "3"', b'[3 lua] "GET" "a"', b'[0 lua] "GET" "a"',
+    ]  # fmt: skip
+    assert [number for number, line in enumerate(lines) if b"EVAL" in line] == [0, 2, 5]
+
+
+def test_reads_are_answered_between_long_scripts(world: World, client: Client) -> None:
+    client("EVAL", INCR, 1, "n")
+    world.clock.look_ns = 20_000_000
+    client("EVAL", INCR, 1, "n")
+    scripters = [world.connect() for _ in range(12)]
+    for each in scripters:
+        each.send(hiredis.pack_command((b"EVAL", INCR.encode(), b"1", b"n")))
+    world.tick()
+    client.ask("GET n")
+    world.tick()
+    seen = client.replies()
+    assert seen
+    assert int(seen[0]) < 2 + len(scripters)
+    world.settle()
+    assert [reply for each in scripters for reply in each.replies()] == list(range(3, 3 + len(scripters)))
+
+
+@pytest.mark.parametrize("line", [b"EXEC\r\n", b"RESET\r\n", b""])
+def test_a_watch_may_end_while_a_script_takes_long(line: bytes) -> None:
+    world = World(busy_reply_threshold=1)
+    client, watcher = world.connect(), world.connect()
+    watcher("WATCH k")
+    busy, session = world.node.busy, watcher.session
+    busy.look = lambda: busy.receive(session, line) if line else world.node.desk.close(session)
+    world.clock.look_ns = 1_000_000
+    assert client("EVAL", "for i = 1, 1e5 do end return redis.call('INCR', 'k')", 0) == 1
+    assert not session.watched
+    world.node.check()
+
+
+LONG_LIBRARY = "#!lua name=l\nfor i = 1, 1e5 do end redis.register_function('f', function() return 1 end)"
+
+
+@pytest.mark.parametrize("end", ["SCRIPT KILL", "a signal"])
+def test_what_ends_a_script_ends_no_library_that_is_loaded_later(end: str) -> None:
+    world = World(busy_reply_threshold=1)
+    client, other = world.connect(), world.connect()
+    world.clock.look_ns = 1_000_000
+    world.node.busy.look = lambda: world.node.busy.receive(other.session, b"SCRIPT KILL\r\n")
+    client.send(hiredis.pack_command(("EVAL", "while true do end", 0)))
+    world.settle()
+    assert "SCRIPT KILL" in str(client.replies())
+    if end == "a signal":
+        world.clock.ns += PATIENCE_NS
+        world.node.busy.stop()
+    for words in (("FUNCTION", "LOAD", LONG_LIBRARY), ("FCALL", "f", 0)):
+        client.send(hiredis.pack_command(words))
+    world.settle()
+    assert client.replies() == [b"l", 1]
+
+
+LONG = "redis.call('INCR', KEYS[1]) for i = 1, 1e5 do end return redis.call('INCR', KEYS[2])"
+"""It writes before it is asked whether it may go on, and once more after that."""
+
+
+def eval_long(client: Client) -> None:
+    client.send(hiredis.pack_command(("EVAL", LONG, 2, "a", "b")))
+
+
+def test_a_node_that_is_to_stop_lets_scripts_come_to_their_end(world: World, client: Client) -> None:
+    world.node.busy.stop()
+    eval_long(client)
+    world.settle()
+    assert client.replies() == [1]
+    assert client("MGET a b") == [b"1", b"1"]
+
+
+def test_nothing_is_done_of_a_script_that_a_stopping_node_does_not_wait_for(world: World, client: Client) -> None:
+    client("SET c 1")
+    world.clock.look_ns = PATIENCE_NS
+    world.node.busy.stop()
+    client.ask("INCR c")
+    eval_long(client)
+    client.ask("INCR c")
+    world.settle()
+    assert [str(reply)[:12] for reply in client.replies()] == ["CLUSTERDOWN "] * 3
+    assert client("MGET a b c") == [None, None, b"1"]
+
+
+def test_nothing_is_done_of_a_script_during_which_a_client_stops_the_node() -> None:
+    world = World(busy_reply_threshold=1)
+    client, other = world.connect(), world.connect()
+    world.clock.look_ns = 1_000_000
+    world.node.busy.look = lambda: world.node.busy.receive(other.session, b"SHUTDOWN NOSAVE\r\n")
+    eval_long(client)
+    world.settle()
+    assert str(client.replies()[0]).startswith("CLUSTERDOWN ")
+    assert client("MGET a b") == [None, None]

@@ -1,0 +1,103 @@
+"""What a node tells Prometheus."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from redraft.common.metric import COUNTER, HISTOGRAM, Family, Metric, histogram
+from redraft.keyspace.keyspace import Keyspace
+from redraft.node.status.metrics import METRICS, SIDES_AT_ONCE, scrape
+from support.fleet import Fleet, say
+from support.shards import SplitWorld, WorldOfFour
+from support.world import World
+
+PAGE = Path(__file__).parents[3] / "docs" / "metrics.md"
+BASE_UNITS = ("seconds", "bytes", "ratio")
+
+
+def told(world: World) -> dict[str, Family]:
+    """A scrape, by name."""
+    return {family.metric.name: family for family in scrape(world.node) if family is not None}
+
+
+def value(world: World, name: str, *labels: str) -> float:
+    """One sample."""
+    (found,) = (value for values, value in told(world)[name].samples if values == labels)
+    assert not isinstance(found, tuple)
+    return found
+
+
+@pytest.mark.parametrize("metric", METRICS, ids=lambda metric: metric.name)
+def test_names_are_by_the_rules_of_prometheus(metric: Metric) -> None:
+    assert re.fullmatch(r"(redraft|process)_[a-z]+(_[a-z]+)*", metric.name)
+    assert metric.name.endswith("_total") is (metric.kind == COUNTER)
+    assert not re.search(r"_(ms|us|milliseconds|kb|mb|percent)\b", metric.name)
+    assert metric.kind != HISTOGRAM or metric.name.endswith("_seconds")
+    assert metric.help.endswith(".")
+
+
+def test_the_documentation_has_all_metrics() -> None:
+    rows = [f"| `{each.name}` | {each.kind} | {', '.join(each.labels)} | {each.help} |" for each in METRICS]
+    assert re.findall(r"^\| `.*$", PAGE.read_text(), re.MULTILINE) == rows
+
+
+def test_a_scrape_tells_all_that_is_declared_in_its_order(world: World) -> None:
+    assert tuple(family.metric for family in scrape(world.node) if family is not None) == METRICS
+
+
+def test_the_figures_are_those_of_info() -> None:
+    world = WorldOfFour()
+    client = world.connect()
+    client("MSET", "a", 1, "b", 2, "c", 3)
+    client("EXPIRE", "a", 100)
+    for key in "abx":
+        client("GET", key)
+    client("LPUSH", "a", 1)
+    info = {line.partition(":")[0]: line.partition(":")[2] for line in client("INFO", "all").decode().split("\r\n")}
+    found = told(world)
+    assert (value(world, "redraft_hits_total"), value(world, "redraft_misses_total")) == (2, 1)
+    assert (info["keyspace_hits"], info["keyspace_misses"]) == ("2", "1")
+    assert value(world, "redraft_errors_total", "WRONGTYPE") == 1
+    assert value(world, "redraft_commands_total", "get") == 3
+    assert f"keys={sum(keys for _, keys in found['redraft_shard_keys'].samples)},expires=1" in info["db0"]
+    assert sum(slots for _, slots in found["redraft_shard_slots"].samples) == 16384
+
+
+def test_the_time_of_the_start_stays_whatever_the_clocks_do(world: World) -> None:
+    started = value(world, "process_start_time_seconds")
+    world.clock.ns += 1_000
+    world.clock.wall_ms += 60_000  # it was wrong, and is set right
+    assert value(world, "process_start_time_seconds") == started
+
+
+def test_what_has_expired_stays_counted_when_a_snapshot_is_installed(world: World) -> None:
+    client = world.connect()
+    client("SET", "key", "value", "PX", 1)
+    world.advance(2)
+    assert client("GET", "key") is None
+    assert value(world, "redraft_shard_expired_keys_total", "1") == 1
+    world.node.shard.install(Keyspace(), world.node.shard.applied)
+    assert value(world, "redraft_shard_expired_keys_total", "1") == 1
+
+
+def test_clients_have_their_turn_between_shards() -> None:
+    class WorldOfMany(SplitWorld):
+        shards = 2 * SIDES_AT_ONCE + 1
+
+    told = list(scrape(WorldOfMany().node))
+    assert told.count(None) == 3
+    assert len(told[-1].samples) == WorldOfMany.shards  # type: ignore[union-attr]
+
+
+def test_a_histogram_counts_what_took_no_longer() -> None:
+    found = histogram([1, 0, 2, 4, 0, 8], range(1, 5, 2), 0.5, 100.0)
+    assert found.buckets == [(1.0, 1), (4.0, 7)]
+    assert (found.calls, found.total_seconds) == (15, 100.0)
+
+
+def test_commands_that_were_only_passed_on_are_counted(fleet: Fleet) -> None:
+    assert say(fleet, fleet[2].connect(), "RPUSH list a") == [1]
+    assert value(fleet[2], "redraft_commands_total", "rpush") == 1

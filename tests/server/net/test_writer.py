@@ -1,0 +1,42 @@
+"""The soft limit of what a client leaves unread, by a clock that the test sets."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+import pytest
+
+from redraft.server.net.connection import Connection
+from redraft.server.net.writer import Writer
+from support.world import World
+
+
+@pytest.mark.parametrize("has_read", [False, True])
+def test_the_time_over_the_soft_limit_begins_anew_when_a_client_has_read(has_read: bool) -> None:
+    world, socket, close = World(), mock.Mock(), mock.Mock()
+    client = world.connect()
+    assert client("CONFIG", "SET", "client-output-buffer-limit", "normal 0 100 10") == b"OK"
+    writer, session = Writer(world.node, mock.Mock(), close, lambda: None), client.session
+    session.transport = connection = Connection(socket, session)
+    socket.send.return_value, socket.sendmsg.return_value = 0, 200
+    for seconds in (1, 60):
+        with mock.patch("time.monotonic_ns", return_value=seconds * 10**9):
+            session.out.append(b"x" * 200)
+            world.node.desk.outgoing[session] = None
+            writer.send_all()
+            if has_read:
+                writer.go_on(connection)
+    assert close.called != has_read
+
+
+def test_the_client_with_the_most_unread_replies_is_closed_when_memory_is_short() -> None:
+    world, socket, close = World(memory_capacity=1), mock.Mock(), mock.Mock()
+    writer = Writer(world.node, mock.Mock(), close, lambda: None)
+    socket.send.return_value = 0
+    sessions = [world.connect().session for _ in range(4)]
+    for session, megabytes in zip(sessions, (5, 7, 17, 6), strict=True):  # 17 MB at once: a pop
+        session.transport = Connection(socket, session)
+        session.out.append(bytes(megabytes << 20))
+        world.node.desk.outgoing[session] = None
+    writer.send_all()
+    close.assert_called_once_with(sessions[1].transport)

@@ -1,0 +1,150 @@
+"""A process with few file descriptors keeps what it needs of them for itself, and goes on where one is missing."""
+
+from __future__ import annotations
+
+import errno
+import logging
+import os
+import resource
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from redraft.config.settings import Settings
+from redraft.errors import CommandError
+from redraft.node.replica.flusher import MOST_FLUSHES
+from redraft.server.process_info import SystemProcess
+from redraft.server.system import fd_limits
+from redraft.server.system.fd_limits import make_room
+from redraft.server.system.logs import start_logging
+from redraft.server.web import listener, node_view
+from redraft.storage.open_images import FILES_OF_AN_IMAGE, MOST_OPEN, OpenImages
+from redraft.storage.rocks import most_open_files
+from redraft.storage.sizes import bytes_of_files
+
+
+class Limit:
+    """The process's limit of descriptors, which the test makes up."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, soft: int, hard: int) -> None:
+        self.soft, self.hard = soft, hard
+        monkeypatch.setattr(resource, "getrlimit", lambda which: (self.soft, self.hard))
+        monkeypatch.setattr(resource, "setrlimit", self._set)
+
+    def _set(self, which: int, limits: tuple[int, int]) -> None:
+        assert which == resource.RLIMIT_NOFILE
+        if self.hard != resource.RLIM_INFINITY and limits[0] > self.hard:
+            raise ValueError("not allowed to raise maximum limit")
+        self.soft = limits[0]
+
+
+def files_of_databases(limit: Limit) -> int:
+    return fd_limits.DATABASES * most_open_files(limit.soft)
+
+
+@pytest.mark.parametrize("hard", [resource.RLIM_INFINITY, 1 << 20])
+def test_the_soft_limit_is_raised_to_what_the_clients_need(monkeypatch: pytest.MonkeyPatch, hard: int) -> None:
+    limit, settings = Limit(monkeypatch, 1024, hard), Settings()
+    make_room(settings, OpenImages())
+    assert settings.maxclients == 10_000
+    assert limit.soft >= 10_000 + fd_limits.RESERVED + files_of_databases(limit)
+
+
+@pytest.mark.parametrize("limit", [64, 256, 1024, 4096])
+def test_where_it_cannot_be_raised_maxclients_is_lowered_in_one_line(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, limit: int
+) -> None:
+    made, settings = Limit(monkeypatch, limit, limit), Settings()
+    make_room(settings, OpenImages())
+    (line,) = [record.getMessage() for record in caplog.records]
+    assert line == (
+        f"the limit of {limit} file descriptors (ulimit -n) leaves room for {settings.maxclients} clients:"
+        " maxclients is lowered from 10000 to that"
+    )
+    left = limit - settings.maxclients
+    assert left >= min(limit * 3 // 4, fd_limits.RESERVED + files_of_databases(made))
+    assert settings.maxclients >= limit // 4
+
+
+def test_an_http_port_has_descriptors_of_its_own() -> None:
+    assert listener.MOST_CONNECTIONS + 2 * node_view.MOST_AT_ONCE < fd_limits.HTTP
+
+
+def test_maxclients_is_not_set_to_more_than_fits(monkeypatch: pytest.MonkeyPatch) -> None:
+    limit, settings = Limit(monkeypatch, 1024, 4096), Settings(maxclients=100)
+    make_room(settings, OpenImages())
+    settings.set_many([(b"maxclients", b"1000")])
+    assert limit.soft > 1000
+    fits = 4096 - fd_limits.RESERVED - fd_limits.DATABASES * most_open_files(4096)
+    with pytest.raises(CommandError) as refused:
+        settings.set_many([(b"maxclients", b"10000")])
+    assert refused.value.text == (
+        "ERR CONFIG SET failed (possibly related to argument 'maxclients') - The operating system is not able to"
+        f" handle the specified number of clients, try with {fits}"
+    )
+    assert settings.maxclients == 1000
+
+
+@pytest.mark.parametrize("hard", [1024, 4096, 12_000, 1 << 20])
+def test_open_images_take_only_what_clients_leave(monkeypatch: pytest.MonkeyPatch, hard: int) -> None:
+    limit, settings, images = Limit(monkeypatch, 1024, hard), Settings(), OpenImages()
+    make_room(settings, images)
+    others = settings.maxclients + fd_limits.RESERVED + most_open_files(limit.soft)
+    assert others + images.most * FILES_OF_AN_IMAGE <= limit.soft
+    assert images.most == MOST_OPEN if hard == 1 << 20 else MOST_FLUSHES < images.most < MOST_OPEN
+
+
+def test_fewer_clients_leave_room_for_more_images(monkeypatch: pytest.MonkeyPatch) -> None:
+    settings, images = Settings(), OpenImages()
+    Limit(monkeypatch, 4096, 4096)
+    make_room(settings, images)
+    few = images.most
+    settings.set_many([(b"maxclients", b"%d" % (settings.maxclients - 50 * FILES_OF_AN_IMAGE))])
+    assert images.most == few + 50
+
+
+def test_memory_is_looked_at_without_a_descriptor_more(monkeypatch: pytest.MonkeyPatch) -> None:
+    none: Any = None
+    process = SystemProcess(Settings(), [], none, none, 0)
+
+    def fail(*_: object) -> int:
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    monkeypatch.setattr(os, "open", fail)
+    before = process.rss_bytes()
+    assert before > 0
+    monkeypatch.setattr(os, "pread", fail)
+    assert process.rss_bytes() == before
+
+
+def test_sizes_of_files_that_are_gone_are_nobodys_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("a", "b"):
+        (tmp_path / name).write_bytes(b"12345")
+    assert bytes_of_files(tmp_path) == 10
+    assert bytes_of_files(tmp_path / "nothing") == 0
+    found = list(tmp_path.iterdir())
+    monkeypatch.setattr(Path, "iterdir", lambda self: iter(found))
+    found[0].unlink()
+    assert bytes_of_files(tmp_path) == 5
+
+
+def test_a_log_that_cannot_be_rotated_goes_on_in_the_file_that_there_is(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise OSError(errno.EACCES, "Permission denied")
+
+    path = tmp_path / "log"
+    monkeypatch.setattr(os, "rename", fail)
+    log = logging.getLogger("redraft.test")
+    with start_logging(Settings(logfile=str(path), log_rotate_size="100")):
+        for number in range(10):
+            log.warning("line %d, long enough for several files", number)
+    lines = path.read_text().splitlines()
+    assert [line for line in lines if "long enough" in line] == [
+        line for line in lines if "cannot be begun" not in line
+    ]
+    assert sum("long enough" in line for line in lines) >= 9
+    assert sum("a new log file cannot be begun" in line for line in lines) <= 1
+    assert logging.getLogger("redraft").propagate, "what is logged afterwards goes where it went before"

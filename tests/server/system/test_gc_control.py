@@ -1,0 +1,46 @@
+"""What is young is collected, but while data are read (see `redraft.server.system.gc_control`)."""
+
+from __future__ import annotations
+
+import gc
+import weakref
+from collections.abc import Iterator
+
+import pytest
+
+from redraft.server.system import gc_control
+
+
+class Cycle:
+    """Holds itself."""
+
+    def __init__(self) -> None:
+        self.itself = self
+
+
+@pytest.fixture(autouse=True)
+def by_hand() -> Iterator[None]:
+    gc_control.take_over()
+    yield
+    gc.unfreeze()
+    gc.enable()
+
+
+def test_young_garbage_is_collected() -> None:
+    found = weakref.ref(Cycle())
+    assert found() is not None
+    gc_control.collect_young()
+    assert found() is None
+
+
+def test_nothing_is_looked_at_while_data_are_read_nor_are_they_later() -> None:
+    with gc_control.none_collected():
+        read = weakref.ref(Cycle())
+        with gc_control.none_collected():
+            pass
+        gc_control.collect_young()
+        assert read() is not None
+    hidden = gc.get_freeze_count()
+    gc_control.collect_young()
+    assert read() is not None
+    assert gc.get_freeze_count() == hidden > 0

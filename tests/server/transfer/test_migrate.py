@@ -1,0 +1,109 @@
+"""MIGRATE's carrier: what clients do while keys are on their way, and connections that are kept for a while."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Sequence
+from typing import Any, cast
+
+import hiredis
+import pytest
+import trio
+from trio.testing import MockClock
+
+from redraft.node.clients.migrate_request import WRITING, Migration
+from redraft.resp.client import ErrorReply
+from redraft.server.loop.reactor import Reactor
+from redraft.server.net.resp_client import Client, StepError, Words
+from redraft.server.net.stream import Stream
+from redraft.server.transfer.migrate import KEPT_SECONDS, KeptClients, Migrations
+from support import world
+from support.processes import ReplyError
+
+
+def asked(client: world.Client, commands: Sequence[Words]) -> list[Any]:
+    client.send(b"".join(map(hiredis.pack_command, commands)))
+    client.world.settle()
+    return [ErrorReply(str(reply)) if isinstance(reply, ReplyError) else reply for reply in client.replies()]
+
+
+class Source(Client):
+    """The carrier's connection to its own node."""
+
+    def __init__(self, client: world.Client) -> None:
+        self._client = client
+
+    async def ask(self, commands: Sequence[Words]) -> list[Any]:
+        return asked(self._client, commands)
+
+
+class Carrier(Migrations):
+    """It brings keys to another world; behind the first, `meanwhile` is executed here."""
+
+    def __init__(self, here: world.Client, there: world.Client, meanwhile: str, *, breaks: bool) -> None:
+        super().__init__(cast(Reactor, None), lambda task: None)
+        self._here, self._there, self._meanwhile, self._breaks = here, there, meanwhile, breaks
+
+    async def _bring(self, migration: Migration, restores: list[Words]) -> list[Any]:
+        if self._breaks and not self._meanwhile:
+            raise StepError(WRITING)
+        replies = asked(self._there, restores)
+        if self._meanwhile:
+            assert not isinstance(self._here(self._meanwhile), ReplyError)
+            self._meanwhile = ""
+        return replies
+
+
+@pytest.mark.parametrize("breaks", [False, True])
+@pytest.mark.parametrize(
+    "write",
+    ["SET text new", "EXPIRE text 1000", "XADD stream 2-1 a b", "XGROUP CREATE stream other 0", "XACK stream group 1-1",
+     "XSETID stream 9-9", "XCLAIM stream group new 0 1-1"],
+)  # fmt: skip
+def test_what_clients_write_while_keys_are_moved_is_not_lost(write: str, breaks: bool) -> None:
+    here, there = world.World(), world.World()
+    other, target = here.connect(), there.connect()
+    made = "SET text old", "XADD stream 1-1 a b", "XGROUP CREATE stream group 0"
+    other.pipeline(*made, "XREADGROUP GROUP group reader STREAMS stream >")
+    carrier = Carrier(other, target, write, breaks=breaks)
+    keys = [b"text", b"stream"]
+    migration = Migration("host", 1, 0, 0, 100, keys)
+    expected = world.World().connect()
+    expected.pipeline(*made, "XREADGROUP GROUP group reader STREAMS stream >", write)
+    if breaks:
+        with pytest.raises(StepError):
+            trio.run(carrier._move, Source(here.connect()), migration, keys)
+    else:
+        assert trio.run(carrier._move, Source(here.connect()), migration, keys) == (2, [])
+        assert other("DBSIZE") == 0
+    key = "stream" if "stream" in write else "text"
+    holder = other if breaks else target
+    assert holder(f"DUMP {key}") == expected(f"DUMP {key}")
+    assert holder(f"TTL {key}") == expected(f"TTL {key}")
+
+
+def test_a_connection_is_used_again_and_goes_when_nobody_uses_it() -> None:
+    async def keep_for_a_while() -> None:
+        kept, place = KeptClients(), ("target", 1)
+        ends = [socket.socketpair() for _ in range(2)]
+        old, new = (Client(Stream(here)) for here, _ in ends)
+        kept.keep(place, old)
+        await trio.sleep(KEPT_SECONDS / 2)
+        kept.keep(place, new)
+        assert kept.maybe_take(("other", 1)) is None
+        assert kept.maybe_take(place) is new
+        kept.keep(place, new)
+        kept.close_idle()
+        assert len(kept) == 2
+        await trio.sleep(KEPT_SECONDS * 0.6)
+        kept.close_idle()
+        assert len(kept) == 1
+        assert ends[0][1].recv(1) == b""  # hung up
+        await trio.sleep(KEPT_SECONDS)
+        kept.close_idle()
+        assert len(kept) == 0
+        assert kept.maybe_take(place) is None
+        for _, there in ends:
+            there.close()
+
+    trio.run(keep_for_a_while, clock=MockClock(autojump_threshold=0))
