@@ -1,1 +1,1 @@
-"""`redraft`, the command: what a person types. No traceback reaches them for a mistake of theirs."""
+"""The `redraft` command line tool. User errors are reported without a traceback."""

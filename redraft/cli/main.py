@@ -1,7 +1,7 @@
-"""`redraft`: the sub-commands and their help.
+"""The entry point of `redraft`: subcommand dispatch and top-level help.
 
-A mistake of the person (a bad option, a directory in use, a port taken) is one sentence on standard error and a
-non-zero exit status: 1 when the server could not start or had to stop, 2 when the command line was wrong.
+A user error (a bad option, a directory or port in use) prints one message to standard error and exits with a non-zero
+status: 1 if the server could not start or had to stop, 2 for a usage error.
 """
 
 from __future__ import annotations
@@ -20,31 +20,31 @@ usage: redraft COMMAND [ARGUMENT ...]
 
   redraft server [CONFIG-FILE] [--OPTION VALUE ...]   run a node (redraft server --help lists the options)
   redraft local --dir DIR                             run a cluster on this machine
-  redraft cluster create HOST:PORT...                 have nodes that wait (--await-cluster) found a cluster
-  redraft health | status | members                   how a cluster is: in a line, node by node (each has --json)
-  redraft top                                         the same, again and again, with what each node does
-  redraft check perf                                  what a running cluster can do here
-  redraft remove | promote | transfer-leader NODE     change a cluster
-  redraft leave                                       take the node that is asked out of it
-  redraft replace OLD NEW                             have one node take the place of another
-  redraft shards | balance-leaders                    who leads each shard; have the leaders spread at once
-  redraft move SLOTS SHARD | moves                    move slots to a shard while clients use them
-  redraft cancel MOVE... | cancel --all               end moves, and leave their slots where they are
+  redraft cluster create HOST:PORT...                 bootstrap a cluster from nodes started with --await-cluster
+  redraft health | status | members                   show cluster health, node status or membership (also --json)
+  redraft top                                         show a live view of nodes and their load
+  redraft check perf                                  measure write throughput and latency
+  redraft remove | promote | transfer-leader NODE     remove a node, promote a learner, or transfer leadership
+  redraft leave                                       remove the queried node from the cluster
+  redraft replace OLD NEW                             replace one node with another
+  redraft shards | balance-leaders                    list shards; transfer them to their preferred leaders
+  redraft move SLOTS SHARD | moves                    migrate slots online; list migrations
+  redraft cancel MOVE... | cancel --all               cancel slot migrations
   redraft split SHARD [--into PARTS] | merge SHARD OTHER
-                                                      have more shards, or fewer, while clients use them
-  redraft rebalance [--dry-run]                       have all nodes hold as many replicas, all shards as many keys
-  redraft replicas SHARD NODE...                      have a shard held by these nodes
-  redraft table [VERSION] | diff OLD NEW              the config table: nodes and shards; what has changed in it
-  redraft import FILE | redis://HOST                  bring what a Redis has saved, or has, to a node that runs
-  redraft export --rdb FILE                           write all that a cluster has to a file that Redis reads
-  redraft backup --to DIR [--follow]                  copy a running cluster, also to restore it to the second
-  redraft restore --from DIR --dir NEW [--at TIME]    make a new cluster of a backup
-  redraft changes SHARD [--from INDEX] [--follow]     what is written to a shard, in order
-  redraft log dump DIR                                what is in a stopped node's log
-  redraft image dump DIR                              what is in its data on disk
-  redraft repair DIR                                  go on with what can be read of a damaged directory
-  redraft recover --dir DIR                           go on with one node when the majority is gone for good
-  redraft completion bash | zsh | fish                have a shell complete all this
+                                                      split or merge shards online
+  redraft rebalance [--dry-run]                       balance replicas across nodes and keys across shards
+  redraft replicas SHARD NODE...                      place a shard's replicas on these nodes
+  redraft table [VERSION] | diff OLD NEW              show the cluster metadata; compare two versions
+  redraft import FILE | redis://HOST                  import an RDB file, an AOF or a running Redis
+  redraft export --rdb FILE                           export all data to an RDB file
+  redraft backup --to DIR [--follow]                  take a backup; archive the log for point-in-time restore
+  redraft restore --from DIR --dir NEW [--at TIME]    create a cluster from a backup
+  redraft changes SHARD [--from INDEX] [--follow]     print a shard's committed writes in order
+  redraft log dump DIR                                print a stopped node's Raft log
+  redraft image dump DIR                              print a stopped node's on-disk keys
+  redraft repair DIR                                  salvage a corrupt data directory
+  redraft recover --dir DIR                           force a new cluster after a permanent loss of quorum
+  redraft completion bash | zsh | fish                print a shell completion script
   redraft --version
   redraft --help
 """
@@ -66,7 +66,8 @@ MODULES = {
     "recover": "recover",
     "repair": "repair",
 }
-"""The module of each sub-command. It is imported on demand: a server needs many modules, `redraft status` few."""
+"""The module of each subcommand, imported on demand so that `redraft status` does not load the server. Subcommands that
+are not listed are in `cluster.COMMANDS`."""
 
 
 HELP = ("-h", "--help", "help")
@@ -78,13 +79,13 @@ VERSION = ("-v", "--version", "version")
 
 
 def load(words: list[str]) -> None:
-    """Load what the command line needs, so that only little is left to be loaded once it runs."""
+    """Import the subcommand's module in advance, so that few imports remain once it runs."""
     if words and words[0] not in (*HELP, *VERSION):
         import_module(f"redraft.cli.commands.{MODULES.get(words[0], 'cluster')}")
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Run the command line; its exit status."""
+    """Run the command line and return the exit status."""
     words = sys.argv[1:] if argv is None else argv
     status = None
     try:
@@ -102,9 +103,9 @@ def main(argv: list[str] | None = None) -> int:
     except BaseExceptionGroup as group:
         if group.split(KeyboardInterrupt)[1] is not None:
             raise
-        return 130  # Ctrl-C has ended tasks of trio
+        return 130  # Ctrl-C interrupted trio tasks
     except BrokenPipeError:
-        # Whoever read the output wants no more of it (head, less); the flush at the exit must not complain again.
+        # The reader (head, less) closed the pipe. Redirect the output, or the flush at exit would fail again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         if status is not None:
             return status
@@ -125,7 +126,7 @@ def _run(words: list[str]) -> int:
 
     if words[0] in cluster.COMMANDS:
         return cluster.run(words[0], words[1:])
-    raise UserError(f"redraft: there is no command '{words[0]}'; see redraft --help", exit_code=2)
+    raise UserError(f"redraft: unknown command '{words[0]}'; see redraft --help", exit_code=2)
 
 
 if __name__ == "__main__":

@@ -45,10 +45,10 @@ class Reporter(Protocol):
 
     def on_followed(self, until_ms: int, count: int, trouble: str) -> None:
         """A round has archived `count` entries. `until_ms` is the latest restorable time, or 0 if that is not known
-        yet. `trouble` says what is wrong nevertheless, if anything."""
+        yet. `trouble` describes any remaining problem."""
 
     def on_gap(self, message: str) -> None:
-        """Some times cannot be restored."""
+        """The archive has a gap, within which no time can be restored."""
 
     def on_waiting(self, message: str) -> None:
         """A round has failed and will be retried."""
@@ -70,7 +70,7 @@ def in_thread(task: Callable[[], None]) -> Future[None]:
 
 
 class _Chain:
-    """The archiver's knowledge of the chain that it extends. A background task writes only to its own chain's."""
+    """The state of the chain being extended. A background task modifies only the instance that it was started with."""
 
     def __init__(self, follower: Follower, backup: Backup | None) -> None:
         self.follower = follower
@@ -195,7 +195,7 @@ class Upkeep:
         if self._chain:
             self._broken.add(self._chain.follower.head.chain)
         self._drop_chain()
-        self._trouble = f"{reason}: between there and the next backup no moment can be restored"
+        self._trouble = f"{reason}; point-in-time restore is unavailable from then until the next backup"
         self._reporter.on_gap(self._trouble)
 
     def _collect_task(self) -> None:

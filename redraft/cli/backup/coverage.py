@@ -61,7 +61,7 @@ class Coverage:
 
     @property
     def problems(self) -> list[str]:
-        """All damage, in words."""
+        """A description of each missing or corrupt file and log."""
         return [f"{key} is missing or corrupt" for key in self.damaged_files] + self.log_problems
 
     def includes(self, time_ms: int) -> bool:

@@ -67,7 +67,7 @@ def read_log(store: Store, copy: ShardCopy, restarts: Iterable[int] = ()) -> Ite
                     raise BrokenLogError(f"{key} does not continue entry {index}")
                 index, term = entry.index, entry.term
                 yield entry
-        problem = "" if _is_torn_write(data[end:]) else f"{key} is damaged after {end} bytes"
+        problem = "" if _is_torn_write(data[end:]) else f"{key} is corrupt after {end} bytes"
     if problem:
         raise BrokenLogError(problem)
 

@@ -44,7 +44,7 @@ def plan_restore(store: Store, name: str = "", at_ms: int | None = None, *, part
     newest_key = f"{named[-1].name}.json" if named else ""
     unreadable = [key for key in corrupt if key > newest_key and name in ("", key.removesuffix(".json"))]
     if unreadable and (not named or (at_ms is None and not partial)):
-        raise UserError(f"redraft: the manifest {unreadable[-1]} is damaged: choose another backup with --backup")
+        raise UserError(f"redraft: the manifest {unreadable[-1]} is corrupt: choose another backup with --backup")
     if not named:
         raise UserError(f"redraft: there is no backup {name or 'yet'} in {store.name}")
     usable = [each for each in named if at_ms is None or each.time_ms() <= at_ms]
@@ -62,7 +62,7 @@ def plan_restore(store: Store, name: str = "", at_ms: int | None = None, *, part
         return _plan(salvage[0], at_ms, is_partial=True)
     lines = [] if at_ms is None else [f"{moment(at_ms)} cannot be restored for all shards"]
     if not usable:
-        lines.append(f"the oldest backup is of {moment(named[0].time_ms())}, after that moment")
+        lines.append(f"the oldest backup is from {moment(named[0].time_ms())}, after the requested time")
     lines += [f"backup {each.backup.name} is damaged: {'; '.join(each.problems)}" for each in rejected if each.problems]
     ruined = [each.backup for each in rejected if each.damaged_files]
     lines += _nearest(list(_coverage_of(store, backups, [each for each in named if each not in ruined])), at_ms)

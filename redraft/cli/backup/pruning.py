@@ -29,7 +29,7 @@ def prune(store: Store, keep: int) -> None:
     corrupt manifest leaves it unknown which files are needed."""
     backups, corrupt = store.catalog()
     if corrupt:
-        raise DamagedDataError(f"old backups are not removed while {corrupt[0]} is damaged: repair or delete it")
+        raise DamagedDataError(f"old backups are not removed while {corrupt[0]} is corrupt: repair or delete it")
     if not backups:
         return
     cluster = backups[-1].cluster

@@ -63,7 +63,7 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
     checkpoint: Checkpoint
     """The newest checkpoint that all shards have reached."""
     config: File | None = None
-    """A config log in which all those shards exist; None if no archiver has followed the chain."""
+    """A metadata log that includes all shards in `positions`; None if no archiver has followed the chain."""
 
 
 class ShardCopy(msgspec.Struct, frozen=True):
@@ -117,14 +117,14 @@ class Backup(msgspec.Struct, frozen=True):
         return max(shard.time_ms for shard in self.shards) or self.complete_ms
 
     def all_files(self) -> Iterator[tuple[int, File]]:
-        """Each file with its shard; 0 is the config group."""
+        """Each file with its shard; 0 is the metadata group."""
         yield 0, self.config
         for shard in self.shards:
             yield from ((shard.shard, file) for file in shard.files)
 
 
 class ConfigLog(msgspec.Struct, frozen=True, array_like=True):
-    """The config group's initial members and its whole log, which is never truncated."""
+    """The metadata group's initial members and its whole log, which is never truncated."""
 
     conf: ConfState
     entries: list[Entry]

@@ -24,7 +24,7 @@ REPLY_SECONDS = 10.0
 CATCH_UP_SECONDS = 20.0
 POLL_SECONDS = 0.05
 REDIAL_SECONDS = 600.0
-"""How long a checkpoint does without a leader that this process could not connect to."""
+"""The delay before a checkpoint redials a leader that was unreachable."""
 
 _entries = msgspec.msgpack.Decoder(list[Entry])
 

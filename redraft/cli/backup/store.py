@@ -4,7 +4,7 @@
 20261223T210500Z.json               a backup's manifest, written after everything that it names
 files/1/000012.sst-CRC              an image file of shard 1, stored once for all backups
 chains/CHAIN.head                   what a chain must contain (`records.Head`)
-chains/CHAIN.config-CRC             the config log that the head names
+chains/CHAIN.config-CRC             the metadata log that the head names
 log/1/FIRST[-LAST]-CHAIN-NONCE      a segment of shard 1's log (`segments`)
 ```
 """
@@ -66,7 +66,7 @@ def head_key(chain: str) -> str:
 
 
 def config_key(chain: str, file: File) -> str:
-    """The key of a chain's config log."""
+    """The key of a chain's metadata log."""
     return f"{CHAINS}{chain}.config-{file.crc:08x}"
 
 

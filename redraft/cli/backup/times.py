@@ -33,7 +33,7 @@ def parse_time(text: str) -> int:
         found = datetime.fromisoformat(word if _SHAPE.fullmatch(word) else "")
     except ValueError:
         raise ArgumentTypeError(
-            f"{text!r} is no time: say it as in '2026-12-23 21:11:14' (UTC), with a numeric offset such as +01:00, or"
-            " in Unix seconds or milliseconds"
+            f"{text!r} is not a valid time: use '2026-12-23 21:11:14' (UTC), optionally with an offset such as "
+            "+01:00, or Unix seconds or milliseconds"
         ) from None
     return (found.replace(tzinfo=found.tzinfo or UTC) - _EPOCH) // timedelta(milliseconds=1)

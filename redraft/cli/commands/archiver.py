@@ -1,5 +1,7 @@
-"""The process that a server with the option archive-log runs beside itself (`server/sidecars/archiver.py`). It does what `redraft
-backup --follow` does, reads its orders from standard input, and reports to the server on standard output.
+"""The archiver sidecar, which a server starts when archive-log is set (`server.sidecars.archiver`).
+
+It works like `redraft backup --follow`, reads its configuration from standard input, and reports its status to the
+server on standard output.
 """
 
 from __future__ import annotations
@@ -25,18 +27,18 @@ from redraft.server.sidecars.archiver_ipc import LENGTH, Orders, Told, decode_or
 
 DAY_SECONDS = 24 * 3600
 PATIENCE_SECONDS = 10.0
-"""How long the previous leader may take to end its archiving process."""
+"""How long the previous leader may take to stop its archiver."""
 END_SECONDS = 2.0
-"""How long this process may take to end cleanly, before it exits by force."""
+"""The grace period for a clean shutdown, after which the process exits immediately."""
 
 
 class _ServerTls(NamedTuple):
-    """TLS as the server's options say."""
+    """TLS settings taken from the server's options."""
 
     orders: Orders
 
     def context(self) -> SSLContext:
-        """Raises UserError."""
+        """Archive until interrupted, retrying while another archiver holds the lock. Raises UserError."""
         return peer_context_of(self.orders.tls)
 
 
@@ -60,8 +62,8 @@ class _Reporter(Reporter):
 
 
 def main() -> int:
-    """Archive as the server orders, until the server closes standard input; return the exit status."""
-    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell may have had the server ignore it
+    """Archive until the server closes standard input, and return the exit status."""
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # SIG_IGN may be inherited from the server's shell
     source = sys.stdin.buffer
     (size,) = LENGTH.unpack(source.read(LENGTH.size))
     orders = decode_orders(source.read(size))
@@ -74,12 +76,12 @@ def main() -> int:
         _tell(Told(trouble=str(error)))
         status = 1
     except (KeyboardInterrupt, BrokenPipeError):
-        pass  # the server has no more use for it
+        pass  # the server is stopping the archiver
     return status
 
 
 def _archive(store: Store, orders: Orders) -> None:
-    """Raises UserError."""
+    """Archive until interrupted, retrying while another archiver holds the lock. Raises UserError."""
     password, tls = orders.password.decode(errors="surrogateescape"), _ServerTls(orders) if orders.tls else None
     reach = Reacher(orders.address, password, tls)
     upkeep = Upkeep(store, Source(reach), Taker(Source(reach), store), _Reporter(), keep=orders.keep)
@@ -97,8 +99,8 @@ def _tell(told: Told) -> None:
 
 
 def _end_with_server() -> None:
-    """Wait until the server closes standard input, then end this process: cleanly, or by force if that takes long.
-    Force does no harm, since a file or a record counts only once it is whole."""
+    """Wait until the server closes standard input, then shut down, forcibly after the grace period. That is safe
+    because incomplete files and records are ignored."""
     os.read(sys.stdin.fileno(), 1)
     os.kill(os.getpid(), signal.SIGINT)
     time.sleep(END_SECONDS)

@@ -1,7 +1,7 @@
 """`redraft backup --to DIR`, `redraft backup list DIR`, `redraft backup verify DIR`.
 
-Exit status: 0 it is done; 1 it failed, or a backup is damaged; 2 the command line is wrong; 3 no node answers; 4 a node
-has refused.
+Exit status: 0 success; 1 failure or a corrupt backup; 2 usage error; 3 no node is reachable; 4 a node rejected a
+command.
 """
 
 from __future__ import annotations
@@ -30,15 +30,17 @@ DEFAULT_HOURS = 24
 
 
 def run(words: list[str]) -> int:
-    """Run `redraft backup`; the exit status. Raises UserError, StorageError."""
+    """Run `redraft backup` and return the exit status. Raises UserError, StorageError."""
     if words[:1] == ["list"]:
         return _list(words[1:])
     if words[:1] == ["verify"]:
         return _verify(words[1:])
     parser = Parser(
         prog="redraft backup",
-        description="Copy a running cluster to a directory; only what is not there yet is copied. `redraft backup list"
-        " DIR` shows what is there, `redraft backup verify DIR` reads it, `redraft restore` makes a cluster of it.",
+        description=(
+            "Take an incremental backup of a running cluster. `redraft backup list DIR` lists backups, `redraft "
+            "backup verify DIR` checks them, and `redraft restore` restores one."
+        ),
         examples=(
             "redraft backup --to backups -a localhost:7001",
             "redraft backup --to s3://bucket/redraft --follow --keep 7",
@@ -46,22 +48,22 @@ def run(words: list[str]) -> int:
     )
     parser.add_argument(
         "--to", required=True, metavar="DIR",
-        help="the directory, which is made if it is not there; or s3://BUCKET[/PREFIX]",
+        help="the backup directory (created if missing), or s3://BUCKET[/PREFIX]",
     )  # fmt: skip
     parser.add_argument("--keep", type=_count, default=0, metavar="N", help="remove all but the last N backups")
     parser.add_argument(
-        "--limit", type=_amount, default=0, metavar="MB", help="copy no more than so many megabytes a second"
+        "--limit", type=_amount, default=0, metavar="MB", help="limit the copy rate, in megabytes per second"
     )
     parser.add_argument(
         "--follow", action="store_true",
-        help="go on copying what is written, so that any second can be restored, until Ctrl-C",
+        help="archive the log until Ctrl-C, for point-in-time restore",
     )  # fmt: skip
     parser.add_argument(
         "--every", type=_amount, metavar="HOURS",
-        help="with --follow: take another backup when the last one is this old; 24 by default",
+        help="with --follow: the interval between backups (default: 24)",
     )  # fmt: skip
     add_node_options(parser)
-    parser.add_argument("--json", action="store_true", help="what was done as JSON, an object a line")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per backup")
     options = parser.parse_args(words)
     if options.every is not None and not options.follow:
         parser.error("--every needs --follow")
@@ -104,7 +106,7 @@ class _Reporter(Reporter):
     def on_followed(self, until_ms: int, count: int, trouble: str) -> None:
         self.on_waiting(trouble)
         if until_ms:
-            self.line.show(f"copied until {moment(until_ms)}, {count} new entries")
+            self.line.show(f"archived until {moment(until_ms)}, {count} new entries")
 
     def on_gap(self, message: str) -> None:
         self.on_waiting(message)
@@ -140,8 +142,8 @@ def _told(backup: Backup) -> dict[str, Any]:
 
 def _parser(verb: str, text: str) -> argparse.ArgumentParser:
     parser = Parser(prog=f"redraft backup {verb}", description=text, examples=(f"redraft backup {verb} backups",))
-    parser.add_argument("dir", help="the directory of the backups, or s3://BUCKET[/PREFIX]")
-    parser.add_argument("--json", action="store_true", help="an object a line")
+    parser.add_argument("dir", help="the backup directory, or s3://BUCKET[/PREFIX]")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per backup")
     return parser
 
 
@@ -155,7 +157,7 @@ def _inspect(location: str, *, checksums: bool) -> tuple[list[Coverage], list[st
             line.show(f"checked {len(found)} of {len(backups)} backups")
     line.clear()
     for key in corrupt:
-        print(f"redraft: the manifest {key} is damaged", file=sys.stderr)
+        print(f"redraft: the manifest {key} is corrupt", file=sys.stderr)
     return found, corrupt
 
 
@@ -171,9 +173,9 @@ def _range(covered: Coverage) -> str:
     if covered.damaged_files:
         return "not restorable"
     if not covered.includes(covered.from_ms):
-        return f"no single moment, but all writes until {moment(covered.until_ms)}"
+        return f"not point-in-time consistent, but has all writes until {moment(covered.until_ms)}"
     start = f"from {moment(covered.from_ms)} " if covered.from_ms else ""
-    return f"{start}any moment until {moment(covered.until_ms)}"
+    return f"restorable {start}until {moment(covered.until_ms)}"
 
 
 def _list(words: list[str]) -> int:
@@ -204,7 +206,7 @@ def _verify(words: list[str]) -> int:
         elif covered.problems:
             print(f"{name}  damaged: {'; '.join(covered.problems)} ({_range(covered)})")
         else:
-            print(f"{name}  whole")
+            print(f"{name}  intact")
         if not covered.backup.chain:
             print(f"redraft: backup {name} was {legacy.CAVEAT}", file=sys.stderr)
     if any(covered.damaged_files for covered in found):

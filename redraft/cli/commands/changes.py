@@ -1,12 +1,12 @@
-"""`redraft changes SHARD`: the committed writes of a shard, in the order of its log.
+"""`redraft changes SHARD`: print a shard's committed writes in log order.
 
-A consumer that keeps the index of the last entry that it has dealt with, and goes on with `--from` the next one, gets
-each change exactly once, unless the nodes lose some (by a power cut without `appendfsync always`, or since their disks
-are put back to older copies): then others come in their places. So when this command follows the log, it checks on each
-new connection that the last change it printed is still there.
+A consumer that saves the index of the last entry it processed, and resumes with `--from` the next one, gets each change
+exactly once. The exception is a cluster that loses committed entries (a power failure without `appendfsync always`, or
+rolled-back disks) and reuses their indexes. So `--follow` checks on each new connection that the last printed change is
+still in the log.
 
-Exit status: as that of `redraft status`; 1 if the nodes have lost a change that was printed; 4 if the log does not have
-the entries that are asked for, or the node cannot confirm that its log is up to date.
+Exit status: as for `redraft status`; 1 if the cluster lost a printed change; 4 if the requested entries are not in the
+log, or the node cannot confirm that its log is up to date.
 """
 
 from __future__ import annotations
@@ -33,23 +33,23 @@ from redraft.errors import UserError
 
 BLOCK_MS = 5000
 AGAIN_SECONDS = 0.5
-"""Between two attempts to reach a node."""
+"""The delay between connection attempts."""
 
 
 def run(arguments: list[str]) -> int:
-    """Run `redraft changes`; the exit status. Raises UserError."""
+    """Run `redraft changes` and return the exit status. Raises UserError."""
     parser = Parser(
         prog="redraft changes",
-        description="The committed writes of a shard, in order.",
+        description="Print a shard's committed writes in order.",
         examples=("redraft changes 1 --follow", "redraft changes 1 --from 501 --json"),
     )
-    parser.add_argument("shard", type=int, nargs="?", default=1, help="its number; 1 by default")
+    parser.add_argument("shard", type=int, nargs="?", default=1, help="the shard id (default: 1)")
     parser.add_argument(
-        "--from", dest="first", type=non_negative, default=0, metavar="INDEX", help="go on with this entry"
+        "--from", dest="first", type=non_negative, default=0, metavar="INDEX", help="start at this log index"
     )
-    parser.add_argument("--follow", "-f", action="store_true", help="go on with what comes, until Ctrl-C")
+    parser.add_argument("--follow", "-f", action="store_true", help="keep printing new writes until Ctrl-C")
     add_node_options(parser)
-    parser.add_argument("--json", action="store_true", help="one JSON object a line")
+    parser.add_argument("--json", action="store_true", help="print one JSON object per line")
     options = parser.parse_args(arguments)
     reach = Reacher(options.node_address, options.password, tls_of(parser, options))
     with _reach_replica(reach, options.shard) as first_node:
@@ -110,8 +110,8 @@ def _start(reach: Reacher, node: NodeClient, shard: int, first: int, *, follow: 
 
 
 def _has(node: NodeClient, shard: int, last: list[Any]) -> bool:
-    """Whether a node has the last change that was printed, or has truncated its log beyond it; False if the node's log
-    has not reached it yet. Raises UserError where there is another one in its place."""
+    """Whether the node's log contains the last printed change or is compacted beyond it; False if the log has not
+    reached it yet. Raises UserError if a different entry has that index."""
     try:
         found = node("REDRAFT", "CHANGES", str(shard), "FROM", str(last[0]), "COUNT", "1", "BLOCK", str(BLOCK_MS))
     except RefusedError as error:
@@ -120,8 +120,8 @@ def _has(node: NodeClient, shard: int, last: list[Any]) -> bool:
         raise
     if found and found[0] != last:
         raise UserError(
-            f"redraft: the nodes have lost entry {last[0]}, which was told, and have gone on without it: begin with a"
-            " copy (redraft backup, redraft export)"
+            f"redraft: the cluster lost entry {last[0]}, which was already printed, and has reused its index; "
+            "resynchronize from a full copy (redraft backup, redraft export)"
         )
     return bool(found)
 

@@ -1,8 +1,8 @@
-"""`redraft check perf`: measure how fast a running cluster takes writes from this machine, and judge the result.
+"""`redraft check perf`: measure and assess a running cluster's write performance from this machine.
 
-Several clients write small values for some seconds, each with one write under way at a time. The keys have random
-names, and are deleted afterwards. Exit status: 0 all is well; 1 something is slow, or was refused; 2 the command line
-is wrong; 3 no node answers; 4 the node has refused.
+Several clients write small values for a few seconds, each with one write in flight. The keys have random names and are
+deleted afterwards. Exit status: 0 passed; 1 writes were slow or rejected; 2 usage error; 3 no node is reachable; 4 the
+node rejected another command.
 """
 
 from __future__ import annotations
@@ -21,20 +21,20 @@ from redraft.shard.entry import pack
 
 VALUE_BYTES = 100
 SLOW_MS = 100.0
-"""A write that takes longer than this is one that people notice."""
+"""The p99 write latency above which the check fails."""
 SLOW_FSYNC_MS = 10.0
 
 
 def run(words: list[str]) -> int:
-    """Run `redraft check`; the exit status. Raises UserError."""
+    """Run `redraft check` and return the exit status. Raises UserError."""
     parser = Parser(
         prog="redraft check",
-        description="What a running cluster can do here.",
+        description="Measure the write performance of a running cluster.",
         examples=("redraft check perf -a localhost:7001",),
     )
-    parser.add_argument("what", choices=["perf"], metavar="perf", help="writes a second, and how long they take")
-    parser.add_argument("--clients", type=int, default=50, help="(default %(default)s)")
-    parser.add_argument("--seconds", type=duration, default=5.0, help="(default %(default)s)")
+    parser.add_argument("what", choices=["perf"], metavar="perf", help="measure write throughput and latency")
+    parser.add_argument("--clients", type=int, default=50, help="concurrent clients (default: %(default)s)")
+    parser.add_argument("--seconds", type=duration, default=5.0, help="the duration of the test (default: %(default)s)")
     add_node_options(parser)
     options = parser.parse_args(words)
     if options.clients < 1:
@@ -45,16 +45,16 @@ def run(words: list[str]) -> int:
     alone_ms, p50_ms = statistics.median(one), statistics.median(many)
     seconds = max(options.seconds, sum(many) / options.clients / 1000)  # The last writes end after the deadline.
     p99_ms = sorted(many)[len(many) * 99 // 100]
-    print(f"one client:  a write takes {alone_ms:.1f} ms")
+    print(f"one client:  p50 {alone_ms:.1f} ms")
     print(
-        f"{options.clients} clients: {len(many) / seconds:,.0f} writes a second, {p50_ms:.1f} ms at the median,"
-        f" {p99_ms:.1f} ms for the slowest in a hundred, {max(many):.0f} ms at most"
+        f"{options.clients} clients: {len(many) / seconds:,.0f} writes/s, p50 {p50_ms:.1f} ms, p99 {p99_ms:.1f} ms, "
+        f"max {max(many):.0f} ms"
     )
     wrong = []
     if alone_ms > SLOW_FSYNC_MS:
-        wrong.append(f"the disks take long to write for good, or the nodes are far from each other: {alone_ms:.1f} ms")
+        wrong.append(f"a single write takes {alone_ms:.1f} ms; check fsync time and network latency")
     if p99_ms > SLOW_MS:
-        wrong.append(f"one write in a hundred takes over {SLOW_MS:.0f} ms: is the machine busy with something else?")
+        wrong.append(f"p99 write latency exceeds {SLOW_MS:.0f} ms; check for other load on the machines")
     for sentence in wrong:
         print(f"slow: {sentence}")
     if not wrong:
@@ -63,7 +63,7 @@ def run(words: list[str]) -> int:
 
 
 def _writes(reach: Reacher, clients: int, seconds: float) -> list[float]:
-    """How long each write took, in ms. Raises UserError."""
+    """Run the write load and return the latency of each write in ms. Raises UserError."""
     name, took = uuid.uuid4().hex, list[float]()
     nodes = [reach() for _ in range(clients)]
     keys = [f"redraft:check:{name}:{number}" for number in range(clients)]

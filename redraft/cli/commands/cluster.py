@@ -1,10 +1,7 @@
-"""`redraft health`, `status`, `members`, `shards`, `table`, `diff`, `promote`, `remove`, `replace`, `leave`,
-`transfer-leader`, `balance-leaders`, `replicas`, `move`, `split`, `merge`, `moves`, `cancel`, `rebalance`: looking at a
-cluster and changing it.
+"""The subcommands that inspect and administer a running cluster; `COMMANDS` lists them.
 
-Exit status: 0 it is done; 2 the command line is wrong; 3 no node answers; 4 the cluster refused, and says why; 5 it was
-asked for, and whether it was done is not known. That of `health` tells how the cluster is: 0 well; 1 degraded: it
-serves, and something is wrong; 2 nobody leads, or no node answers.
+Exit status: 0 success; 2 usage error; 3 no node is reachable; 4 the cluster rejected the request; 5 the outcome is
+unknown. For `health`: 0 healthy; 1 degraded but serving; 2 no leader, or no node is reachable.
 """
 
 from __future__ import annotations
@@ -63,28 +60,28 @@ from redraft.errors import UserError
 SHOWN_OF_ASKED = (
     "cluster-id", "node-id", "leader-id", "term", "commit-index", "applied-index", "last-index", "feature-level",
 )  # fmt: skip
-"""The fields of the node that was asked which `status` prints above the table of all nodes."""
+"""The queried node's fields that `status` prints above the node table."""
 
 COMMANDS = {
-    "health": "in a line, and by the exit status, whether a cluster is well (0), degraded (1) or without a leader (2)",
-    "members": "the nodes of a cluster: where they are, what they lack",
-    "status": "who leads, and how far each node is: its term and indexes, what it lacks, a snapshot on its way to it",
-    "shards": "the shards of a cluster: their slots, who leads each, and how far the node is that is asked",
-    "promote": "make a learner a voter",
-    "remove": "take a node out of the cluster, whether it runs or not",
-    "leave": "take the node that is asked out of the cluster",
-    "replace": "have a node that has joined take the place of another, in one change",
-    "table": "the config table as a node has it: nodes and shards",
-    "diff": "what has changed from one version of the config table to another",
-    "replicas": "have a shard held by some nodes, and by no others",
-    "move": "have slots belong to a shard, wherever they are now, while clients go on using them",
-    "split": "give slots of a shard to others, which are made for that, while clients go on using them",
-    "merge": "have all slots of a shard belong to another, while clients go on using them",
-    "moves": "the moves of slots that are under way, and the last ones that are over",
-    "cancel": "end moves of slots without moving anything, unless they are all but done",
-    "rebalance": "have all nodes hold as many replicas, and all shards have as many keys; what is moved is told first",
-    "balance-leaders": "have each shard led by the node that should lead it, at once",
-    "transfer-leader": "hand leadership over to a node",
+    "health": "Print the cluster's health in one line. Exit status: 0 healthy, 1 degraded, 2 no leader.",
+    "members": "List the nodes with their addresses, roles and replication lag.",
+    "status": "Show the leader, and each node's term, indexes, lag and snapshot progress.",
+    "shards": "List the shards with their slots and leaders, and the queried node's progress.",
+    "promote": "Promote a learner to voter.",
+    "remove": "Remove a node from the cluster, whether or not it is running.",
+    "leave": "Remove the queried node from the cluster.",
+    "replace": "Replace a node with one that has joined, in a single membership change.",
+    "table": "Show the queried node's copy of the cluster metadata: nodes and shards.",
+    "diff": "Compare two versions of the cluster metadata.",
+    "replicas": "Place a shard's replicas on exactly the given nodes.",
+    "move": "Migrate slots to a shard, online.",
+    "split": "Split a shard by migrating some of its slots to new shards, online.",
+    "merge": "Migrate all slots of one shard to another, online.",
+    "moves": "List active and recently finished slot migrations.",
+    "cancel": "Cancel slot migrations that have not transferred ownership yet.",
+    "rebalance": "Balance replicas across nodes and keys across shards. The plan is printed first.",
+    "balance-leaders": "Transfer each shard to its preferred leader now.",
+    "transfer-leader": "Transfer leadership to a node.",
 }
 EXAMPLES = {
     "health": "health -a db1:6379,db2:6379",
@@ -103,59 +100,59 @@ EXAMPLES = {
     "rebalance": "rebalance --dry-run",
     "transfer-leader": "transfer-leader 2",
 }
-"""Examples for the sub-commands whose name alone would not be a useful one."""
+"""Help examples. Other subcommands use their bare name."""
 
 
 def run(name: str, words: list[str]) -> int:
-    """Run one of the commands; the exit status. Raises UserError."""
+    """Run the subcommand `name` and return the exit status. Raises UserError."""
     parser = Parser(
         prog=f"redraft {name}", description=COMMANDS[name], examples=(f"redraft {EXAMPLES.get(name, name)}",)
     )
     if name == "health":
-        parser.add_argument("--here", action="store_true", help="only the node that is asked, whatever the others do")
+        parser.add_argument("--here", action="store_true", help="check only the queried node")
     elif name in ("promote", "remove", "transfer-leader"):
         parser.add_argument("node", type=int, help="the node's id")
     elif name == "leave":
         parser.add_argument(
             "--if-scaled-down", metavar="STATEFULSET",
-            help="in a pod of Kubernetes that stops: only if it goes for good, since this shall have fewer pods",
+            help="in a terminating Kubernetes pod: leave only if a scale-down of this StatefulSet removes the pod",
         )  # fmt: skip
     elif name == "replace":
-        parser.add_argument("old", type=int, help="the id of the node that leaves")
-        parser.add_argument("new", type=int, help="the id of the one that takes its place")
+        parser.add_argument("old", type=int, help="the id of the node to remove")
+        parser.add_argument("new", type=int, help="the id of its replacement")
     elif name == "diff":
         parser.add_argument("old", type=int, help="the earlier version")
-        parser.add_argument("new", type=int, help="the later one")
+        parser.add_argument("new", type=int, help="the later version")
     elif name == "replicas":
         parser.add_argument("shard", type=int, help="the shard's id")
-        parser.add_argument("nodes", type=int, nargs="+", metavar="node", help="the ids of its nodes")
+        parser.add_argument("nodes", type=int, nargs="+", metavar="node", help="the ids of the replica nodes")
     elif name == "move":
-        parser.add_argument("slots", help="as in 0-4095 or 7,9-11")
-        parser.add_argument("shard", type=int, help="the id of the shard that shall have them")
-        parser.add_argument("--no-wait", action="store_true", help="only ask for it; see redraft moves")
+        parser.add_argument("slots", help="slot ranges, such as 0-4095 or 7,9-11")
+        parser.add_argument("shard", type=int, help="the id of the destination shard")
+        parser.add_argument("--no-wait", action="store_true", help="start the migration and exit; see redraft moves")
     elif name == "split":
         parser.add_argument("shard", type=int, help="the shard's id")
         how = parser.add_mutually_exclusive_group()
-        how.add_argument("--into", type=int, metavar="PARTS", help="(default 2)")
-        how.add_argument("--at", type=int, metavar="SLOT", help="have the slots from this one on belong to another")
-        parser.add_argument("--again", action="store_true", help="also if its last split was just like this one")
+        how.add_argument("--into", type=int, metavar="PARTS", help="the number of resulting shards (default: 2)")
+        how.add_argument("--at", type=int, metavar="SLOT", help="migrate this slot and all higher ones to a new shard")
+        parser.add_argument("--again", action="store_true", help="split even if the shard's last split was identical")
     elif name == "merge":
-        parser.add_argument("shard", type=int, help="the id of the shard that stays")
-        parser.add_argument("other", type=int, help="the id of the one that gives it all its slots")
+        parser.add_argument("shard", type=int, help="the id of the destination shard")
+        parser.add_argument("other", type=int, help="the id of the shard to empty")
     elif name == "cancel":
-        parser.add_argument("moves", type=int, nargs="*", metavar="move", help="their ids, as redraft moves tells them")
-        parser.add_argument("--all", action="store_true", help="all moves that are under way or wait for their turn")
+        parser.add_argument("moves", type=int, nargs="*", metavar="move", help="migration ids, from redraft moves")
+        parser.add_argument("--all", action="store_true", help="cancel all active and queued migrations")
     elif name == "rebalance":
-        parser.add_argument("--dry-run", action="store_true", help="only tell what would be moved")
-        parser.add_argument("--only", choices=("replicas", "slots"), help="leave the other as it is")
+        parser.add_argument("--dry-run", action="store_true", help="print the plan and change nothing")
+        parser.add_argument("--only", choices=("replicas", "slots"), help="balance only replicas, or only slots")
         parser.add_argument(
             "--by", choices=MEASURES,
-            help="what all shards shall have as much of (default: keys, or slots where there are few keys)",
+            help="what to balance across shards (default: keys, or slots if there are few keys)",
         )  # fmt: skip
     elif name == "table":
-        parser.add_argument("version", type=int, nargs="?", help="not the newest, but this one")
+        parser.add_argument("version", type=int, nargs="?", help="the version to show (default: the newest)")
     add_node_options(parser)
-    parser.add_argument("--json", action="store_true", help="the answer as JSON")
+    parser.add_argument("--json", action="store_true", help="print the result as JSON")
     options = parser.parse_args(words)
     _check_options(parser, name, options)
     tls = tls_of(parser, options)
@@ -198,13 +195,13 @@ def run(name: str, words: list[str]) -> int:
     elif name in ("move", "split", "merge"):
         print("\n".join(map(ended_in_words, answer)) or f"shard {options.shard} {_already(name, options)}")
     elif name == "cancel":
-        print("\n".join(map(cancel_in_words, answer)) or "no slots are on their way")
+        print("\n".join(map(cancel_in_words, answer)) or "no slot migration is in progress")
     elif name == "rebalance":
         if options.dry_run:
             for line in (*map(in_words, answer.get("replicas", [])), *map(step_in_words, answer.get("slots", []))):
                 print(line)
-        parts = ", ".join(f"{len(found)} of {kind}" for kind, found in answer.items())
-        print(f"{'to be made' if options.dry_run else 'made'}: moves {parts}")
+        parts = ", ".join(f"{len(found)} for {kind}" for kind, found in answer.items())
+        print(f"moves {'planned' if options.dry_run else 'completed'}: {parts}")
     elif name == "status":
         _print_status(answer)
     elif name == "table":
@@ -223,7 +220,7 @@ def run(name: str, words: list[str]) -> int:
 def _check_options(parser: Parser, name: str, options: argparse.Namespace) -> None:
     """Reject arguments that are ambiguous or would be ignored."""
     if name == "cancel" and options.all == bool(options.moves):
-        parser.error("name the moves, or say --all")
+        parser.error("specify either migration ids or --all")
     if name == "leave" and "," in options.node_address:
         parser.error("leave removes the node that answers, so it takes one address; or use redraft remove ID")
     if name == "leave" and options.if_scaled_down == "":
@@ -235,18 +232,18 @@ def _check_options(parser: Parser, name: str, options: argparse.Namespace) -> No
 def _already(name: str, options: argparse.Namespace) -> str:
     """Why a move, a split or a merge had nothing to do."""
     if name != "split":
-        return "has these slots already"
+        return "already owns these slots"
     if options.at is not None:
-        return "is divided there already"
-    return "is divided so already; to divide it once more, say --again"
+        return "is already split at that slot"
+    return "was already split this way; use --again to split it further"
 
 
 def _look(name: str, node: NodeClient, options: argparse.Namespace, tls: Tls | None) -> Any:
-    """Run a sub-command that shows what one node knows."""
+    """Run a read-only subcommand against one node."""
     if name == "members":
         found, is_leaders = members(node, _asking(node, tls))
         if not is_leaders:
-            print("redraft: nobody leads; this is what the node that was asked knows", file=sys.stderr)
+            print("redraft: no leader; showing the queried node's view", file=sys.stderr)
         return found
     if name == "status":
         seen = _survey(node, tls)
@@ -263,7 +260,7 @@ def _look(name: str, node: NodeClient, options: argparse.Namespace, tls: Tls | N
 
 
 def _change(name: str, node: AnyNode, again: Reacher, options: argparse.Namespace) -> Any:
-    """Run a sub-command that concerns the whole cluster, so that any node may be asked."""
+    """Run a cluster-wide subcommand, which any node can accept."""
     if name not in ("promote", "transfer-leader"):
         require_sharding(node, name)
     if name == "replicas":
@@ -271,7 +268,7 @@ def _change(name: str, node: AnyNode, again: Reacher, options: argparse.Namespac
     if name == "move":
         return move(node, options.slots, options.shard, waits=not options.no_wait)
     if name == "split":
-        parts = 2 if options.into is None else options.into  # argparse would let its own default pass beside --at
+        parts = 2 if options.into is None else options.into  # argparse would not reject its default with --at
         how = ("INTO", str(parts)) if options.at is None else ("AT", str(options.at))
         return split(node, options.shard, *how, *(["AGAIN"] if options.again else []))
     if name == "merge":
@@ -314,12 +311,12 @@ def _survey(node: NodeClient, tls: Tls | None) -> Survey:
 
 
 def _asking(node: NodeClient, tls: Tls | None) -> Callable[[str], NodeClient]:
-    """How the other nodes are reached: as this one was."""
+    """A function that connects to other nodes with this connection's password and TLS settings."""
     return lambda address: NodeClient(address, node.password, tls, LOOK_SECONDS)
 
 
 def _health(options: argparse.Namespace, tls: Tls | None) -> int:
-    """Say in a line how the cluster is; the exit status says it too."""
+    """Print the cluster's health and return the matching exit status."""
     try:
         with hide_unresolved():
             node = reach(options.node_address, options.password, tls)
@@ -343,12 +340,12 @@ def _health(options: argparse.Namespace, tls: Tls | None) -> int:
 
 
 def _explained(error: RefusedError) -> UserError:
-    """A refusal, with what there is to do about it."""
+    """Add advice or a more specific exit status to an error reply."""
     text = str(error)
     if "UNKNOWN" in text:
         return UserError(text, exit_code=5)
     if "CLUSTERDOWN" in text and "recover" not in text:
-        text += "\nredraft status tells which nodes are missing; if most are gone for good, see redraft recover"
+        text += "\nredraft status shows which nodes are down; if a majority is permanently lost, see redraft recover"
     return UserError(text, error.exit_code)
 
 
@@ -358,13 +355,13 @@ def _print_status(answer: dict[str, Any]) -> None:
         print(f"forgotten: {answer['forgotten']}")
     if answer["moves"] or answer["last-move-pause-us"]:
         pause = f"{answer['last-move-pause-us'] / 1000:.1f} ms"
-        print(f"moves of slots: {answer['moves']} under way; in the last one commands waited {pause}")
+        print(f"slot migrations: {answer['moves']} in progress; the last one paused commands for {pause}")
     _print_table(answer["nodes"])
     print(answer["health"] + (":" if answer["wrong"] else ""))
     for sentence in answer["wrong"]:
         print(f"  {sentence}")
     if any(NO_MAJORITY in sentence for sentence in answer["wrong"]):
-        print("if a majority is gone for good, redraft recover has one node go on alone: the one with most of the log")
+        print("if a majority is permanently lost, run redraft recover on the node with the most complete log")
 
 
 def _print_table(rows: list[dict[str, Any]]) -> None:

@@ -37,7 +37,7 @@ SCRIPTS = {"bash": BASH, "zsh": f"autoload -U +X bashcompinit && bashcompinit\n{
 
 
 def run(words: list[str]) -> int:
-    """Run `redraft completion`; the exit status."""
+    """Run `redraft completion` and return the exit status."""
     from redraft.cli.main import MODULES
 
     parser = Parser(

@@ -1,7 +1,6 @@
-"""`redraft cluster create`: nodes that wait (`redraft server --await-cluster`) found a cluster together.
+"""`redraft cluster create`: bootstrap a cluster from nodes started with `--await-cluster`.
 
-If it was interrupted, or its outcome is unknown, run it again with the same arguments: nodes that already belong to
-that cluster say so.
+The command is idempotent: if it was interrupted or its outcome is unknown, run it again with the same arguments.
 """
 
 from __future__ import annotations
@@ -34,27 +33,31 @@ from redraft.ids import MOST_SHARDS
 DEFAULT_REPLICAS = 3
 FOUNDING_SECONDS = 60.0
 STARTING_SECONDS = 30.0
-"""How long a node may take to listen: a script starts the nodes in one line, and founds the cluster in the next.
-Six nodes that start at once on two busy cores have taken more than ten seconds."""
+"""How long to wait for a node to listen, since scripts run this command right after starting the nodes. Six nodes on
+two busy cores can take more than ten seconds."""
 
 
 def run(words: list[str]) -> int:
-    """Run it; the exit status. Raises UserError."""
+    """Run `redraft cluster` and return the exit status. Raises UserError."""
     parser = Parser(
         prog="redraft cluster",
-        description=__doc__.splitlines()[0] if __doc__ else None,
+        description="Bootstrap a cluster from nodes started with --await-cluster.",
         examples=("redraft cluster create db1:6379 db2:6379 db3:6379",),
     )
     parser.add_argument("what", choices=["create"])
     parser.add_argument(
-        "addresses", nargs="+", action=NodeAddresses, metavar="HOST:PORT", help="the nodes, as they reach each other"
+        "addresses",
+        nargs="+",
+        action=NodeAddresses,
+        metavar="HOST:PORT",
+        help=("the addresses at which the nodes reach each other"),
     )
-    parser.add_argument("--shards", type=int, default=1, help="how many parts the data have (default: 1)")
+    parser.add_argument("--shards", type=int, default=1, help="the number of shards (default: 1)")
     parser.add_argument(
-        "--replicas", type=int, help=f"replicas per shard, if there are several (default: {DEFAULT_REPLICAS})"
+        "--replicas", type=int, help=f"replicas per shard, with 2 or more shards (default: {DEFAULT_REPLICAS})"
     )
     add_access_options(parser)
-    parser.add_argument("--json", action="store_true", help="the answer as JSON")
+    parser.add_argument("--json", action="store_true", help="print the result as JSON")
     options = parser.parse_args(words)
     replicas = DEFAULT_REPLICAS if options.replicas is None else options.replicas
     if not 1 <= options.shards <= MOST_SHARDS or not 1 <= replicas <= MOST_REPLICAS:
@@ -73,16 +76,16 @@ def run(words: list[str]) -> int:
         print(json.dumps({"nodes": addresses, "shards": options.shards, "replicas": placed}))
     else:
         parts = "one shard" if options.shards == 1 else f"{options.shards} shards"
-        print(f"a cluster of {len(addresses)} nodes and {parts}; try: redraft shards -a {addresses[0]}")
+        print(f"created a cluster of {len(addresses)} nodes and {parts}; try: redraft shards -a {addresses[0]}")
     return 0
 
 
 def _check(parser: Parser, addresses: list[str]) -> None:
-    """End with the usage where the nodes could not found a cluster by these addresses: they would wait for ever."""
+    """Raise a usage error for addresses with which bootstrap would never complete."""
     hosts = [split_address(address)[0] for address in addresses]
     here = [address for address, host in zip(addresses, hosts, strict=True) if is_loopback(host)]
     if here and len(here) < len(addresses):
-        parser.error(f"each machine takes {here[0]} for itself: name the node as the others reach it")
+        parser.error(f"{here[0]} is a loopback address; use an address that the other nodes can reach")
     places: set[object] = set()
     for address, host in zip(addresses, hosts, strict=True):
         try:
@@ -96,11 +99,11 @@ def _check(parser: Parser, addresses: list[str]) -> None:
 
 
 def create(addresses: list[str], shards: int, replicas: int, password: str, tls: Tls | None) -> None:
-    """Have nodes found a cluster, and wait until each shard is led. Raises UserError."""
+    """Bootstrap the cluster and wait until every shard has a leader. Raises UserError."""
     members = ",".join(f"{number}={address}" for number, address in enumerate(addresses, 1))
     nodes: list[NodeClient] = []
     try:
-        for address in addresses:  # all nodes must answer before the first is told to found the cluster
+        for address in addresses:  # check all nodes before bootstrapping any
             nodes.append(_wait_for_node(address, password, tls))
             password = password or nodes[-1].password
             _refuse_shared_port(nodes[-1], address)
@@ -133,7 +136,7 @@ def _wait_for_node(address: str, password: str, tls: Tls | None) -> NodeClient:
         except UserError as error:
             if error.exit_code != NO_ANSWER or isinstance(error, MismatchError) or time.monotonic() > deadline:
                 raise
-            line.say(f"{error}; it may be starting, and is given {STARTING_SECONDS:.0f} s")
+            line.say(f"{error}; waiting up to {STARTING_SECONDS:.0f} s for it to start")
         time.sleep(0.2)
 
 
@@ -149,7 +152,5 @@ def _wait_for_leaders(address: str, password: str, tls: Tls | None) -> None:
         else:
             told = "redraft: not every shard has a leader yet"
         if time.monotonic() > deadline:
-            raise UserError(
-                f"{told}; the nodes know their cluster, and found it when all of them have met", exit_code=5
-            )
+            raise UserError(f"{told}; bootstrap will complete once all nodes can reach each other", exit_code=5)
         time.sleep(0.2)

@@ -1,8 +1,8 @@
-"""`redraft export --rdb FILE`: all that a cluster has, in a file that a Redis 7.0 loads.
+"""`redraft export --rdb FILE`: export a cluster's data to an RDB file that Redis 7.0 can load.
 
-The leader of each shard sends a copy of one moment of that shard; those of several shards are some moments apart. The
-file is put in its place when it is whole, and was read once. Exit status: 0 it is there; 1 it cannot be written; 2 the
-command line is wrong; 3 no node answers; 4 a node has refused.
+Each shard's leader sends a point-in-time snapshot; different shards are captured at different times. The file is
+renamed into place only after it has been read back and verified. Exit status: 0 success; 1 the file cannot be written;
+2 usage error; 3 no node is reachable; 4 a node rejected a command.
 """
 
 from __future__ import annotations
@@ -40,22 +40,22 @@ from redraft.shard.entry import pack
 READ_BYTES = 1 << 18
 LINE_MAX = 1 << 10
 SILENCE_SECONDS = 600.0
-"""A node may take long to write a large memtable into its image first."""
+"""The read timeout. A node may have to flush a large memtable before it sends anything."""
 _MOVED = (
-    "redraft: slots have gone from one shard to another meanwhile, or the node that was asked has not heard of a move:"
-    " begin anew, perhaps at another node"
+    "redraft: slots migrated during the export, or the queried node has stale metadata; retry, if necessary through "
+    "another node"
 )
 
 
 def run(words: list[str]) -> int:
-    """Run `redraft export`; the exit status. Raises UserError."""
+    """Run `redraft export` and return the exit status. Raises UserError."""
     parser = Parser(
-        prog="redraft export", description="Write all that a cluster has to a file that a Redis 7.0 loads.",
+        prog="redraft export", description="Export all data to an RDB file that Redis 7.0 can load.",
         examples=("redraft export --rdb dump.rdb -a localhost:7001",),
     )  # fmt: skip
-    parser.add_argument("--rdb", required=True, metavar="FILE", help="the file, which a Redis 7.0 loads")
+    parser.add_argument("--rdb", required=True, metavar="FILE", help="the output file")
     add_node_options(parser)
-    parser.add_argument("--json", action="store_true", help="the report as JSON")
+    parser.add_argument("--json", action="store_true", help="print the report as JSON")
     options = parser.parse_args(words)
     path = output_path(options.rdb)
     tls = tls_of(parser, options)
@@ -64,7 +64,7 @@ def run(words: list[str]) -> int:
         require_sharding(node, "export")
         table, cluster_id = _table(node), _cluster_id(node)
     if table["moves"]:  # their keys might be missed, or be exported twice
-        raise UserError("redraft: slots are on their way from one shard to another: see redraft moves", exit_code=4)
+        raise UserError("redraft: cannot export during a slot migration; see redraft moves", exit_code=4)
     shards = Shards(reach)
     line = ProgressLine(tells_when_piped=True)
     began = time.monotonic()
@@ -74,7 +74,7 @@ def run(words: list[str]) -> int:
                 _write(file_writer.FileWriter(out.write), shards, cluster_id, line)
             if _have_slots_moved(reach, table, tls):
                 raise UserError(_MOVED, exit_code=4)
-            found = RdbSource(part, Selection((), ())).look(lambda done: line.show(f"reading it {100 * done:.0f} %"))
+            found = RdbSource(part, Selection((), ())).look(lambda done: line.show(f"verifying {100 * done:.0f} %"))
     except OSError as error:
         raise UserError(f"redraft: {path}: {error.strerror or error}") from error
     finally:
@@ -105,8 +105,8 @@ def _cluster_id(node: NodeClient) -> str:
 
 
 def _have_slots_moved(reach: Reacher, first: dict[str, Any], tls: Tls | None) -> bool:
-    """Whether any node knows of a move that the `first` config table lacks. All are asked, since the node that has told
-    that one may be cut off from the others. Raises UserError."""
+    """Whether any node knows of a migration that is missing from the metadata `first`. All nodes are queried, because
+    the one that supplied `first` may be partitioned. Raises UserError."""
     with reach() as node:
         tables, members = [_table(node)], maps(first["nodes"])
     for member in members if len(members) > 1 else ():
@@ -114,7 +114,7 @@ def _have_slots_moved(reach: Reacher, first: dict[str, Any], tls: Tls | None) ->
             with NodeClient(member["address"], node.password, tls, LOOK_SECONDS) as other:
                 table = _table(other)
         except UserError as error:
-            print(f"{error}; it cannot be asked whether slots have moved", file=sys.stderr)
+            print(f"{error}; cannot check that node for slot migrations", file=sys.stderr)
             continue
         # Behind a tunnel the address may be that of another cluster.
         if member["incarnation"] in [each["incarnation"] for each in maps(table["nodes"])]:
@@ -127,7 +127,7 @@ def _table(node: NodeClient) -> dict[str, Any]:
 
 
 def _layout(table: dict[str, Any]) -> object:
-    """What a move changes in a config table. Earlier versions report no moves."""
+    """The metadata fields that a slot migration changes. Older releases report no migrations."""
     return table.get("moves", []), table.get("last-move", 0), [shard["slots"] for shard in maps(table["shards"])]
 
 
@@ -140,7 +140,7 @@ def _take(node: NodeClient, number: int, file: file_writer.FileWriter, line: Pro
         head = b""
         while b"\n" not in head:
             if len(head) > LINE_MAX:
-                raise UserError("redraft: the node does not answer as redraft does", exit_code=4)
+                raise UserError("redraft: invalid reply to REDRAFT EXPORT; check the node's address", exit_code=4)
             head += _received(connection.recv(READ_BYTES))
         told, _, data = head.partition(b"\n")
         end = CopyEnd(told.strip())
@@ -149,7 +149,9 @@ def _take(node: NodeClient, number: int, file: file_writer.FileWriter, line: Pro
             file.add(end.take(_received(connection.recv(READ_BYTES))))
             line.show(f"shard {number}: {size(end.taken)}")
     except (TimeoutError, ConnectionError) as error:
-        raise UserError(f"redraft: shard {number} is not sent to its end: {error}", exit_code=NO_ANSWER) from error
+        raise UserError(
+            f"redraft: the export of shard {number} was interrupted: {error}", exit_code=NO_ANSWER
+        ) from error
 
 
 def _received(data: bytes) -> bytes:

@@ -1,7 +1,7 @@
-"""`redraft image dump DIR`: what is in the images of a stopped node, key by key.
+"""`redraft image dump DIR`: print the keys in a stopped node's images.
 
-An image holds a shard's keys as of one log entry; what was written after it is in the log (`redraft log dump`). Nothing
-in the directory changes. Exit status: see `cli.common.offline`.
+An image holds a shard's keys as of one log entry; later writes are in the log (`redraft log dump`). The directory is
+not modified. Exit status: see `cli.common.offline`.
 """
 
 from __future__ import annotations
@@ -42,33 +42,33 @@ from redraft.values.value import AnyValue
 
 
 def run(arguments: list[str]) -> int:
-    """Run `redraft image`; the exit status. Raises UserError, StorageError."""
+    """Run `redraft image` and return the exit status. Raises UserError, StorageError."""
     parser = Parser(
         prog="redraft image",
-        description="The data on disk of a stopped node.",
+        description="Inspect the on-disk data of a stopped node.",
         examples=("redraft image dump redraft-data",),
     )
     verbs = parser.add_subparsers(dest="verb", required=True)
     dump = verbs.add_parser(
         "dump",
-        help="show its keys, as of the last flush",
+        help="print the keys as of the last flush",
         examples=("redraft image dump redraft-data --match 'user:*' --values",),
     )
     dump.add_argument("dir", type=local_directory, help="the node's data directory; it is not changed")
-    dump.add_argument("--group", type=int, help="only this shard's group")
+    dump.add_argument("--group", type=int, help="only this shard")
     dump.add_argument("--db", type=non_negative, metavar="N", help="only this database")
     dump.add_argument("--match", default="*", metavar="PATTERN", help="only keys that match, as in KEYS")
-    dump.add_argument("--limit", type=non_negative, help="show no more keys than this")
-    dump.add_argument("--values", action="store_true", help="show what the keys hold")
-    dump.add_argument("--payloads", action="store_true", help="show what DUMP would answer, in hex, for RESTORE")
-    dump.add_argument("--json", action="store_true", help="one JSON object a line")
+    dump.add_argument("--limit", type=non_negative, help="the maximum number of keys to print")
+    dump.add_argument("--values", action="store_true", help="print the values")
+    dump.add_argument("--payloads", action="store_true", help="print DUMP payloads in hex, for RESTORE")
+    dump.add_argument("--json", action="store_true", help="print one JSON object per line")
     options = parser.parse_args(arguments)
     with opened(options.dir) as directory:
         return _Dump(options, directory).run()
 
 
 class _Dump:
-    """One run of the command."""
+    """Prints the selected images and tracks whether any is corrupt."""
 
     def __init__(self, options: argparse.Namespace, directory: StoppedDirectory) -> None:
         self._options = options
@@ -130,9 +130,7 @@ class _Dump:
             print(f"damaged: {sentence}")
 
     def _tell_installation(self, group: GroupId) -> None:
-        sentence = (
-            "a snapshot was being put into the image's place when the node stopped; its next start goes on with it"
-        )
+        sentence = "the node stopped while installing a snapshot; the installation resumes at the next start"
         if self._options.json:
             print_json(record="installation", group=group, sentence=sentence)
         else:
@@ -178,8 +176,8 @@ class _Dump:
         shown = 0
         for image_key, record in image.items():
             number, key = numbers.get(image_key[:4]), key_of(image_key, has_slots=point.keyspace.has_slots)
-            # A generation without a number is that of the receipts, or of a database that was flushed, whose records go
-            # at the next start.
+            # A generation without a database number holds idempotency records, or a flushed database that is deleted at
+            # the next start.
             if number is None or self._options.db not in (None, number) or not self._matches(key):
                 continue
             if self._left is not None:
@@ -221,7 +219,7 @@ class _Dump:
         if deadline_ms is None:
             return ""
         left = (deadline_ms - self._now_ms) / 1000
-        return f", until {moment(deadline_ms)} ({f'{left:.0f} s from now' if left > 0 else 'its time is over'})"
+        return f", until {moment(deadline_ms)} ({f'{left:.0f} s from now' if left > 0 else 'expired'})"
 
 
 def _payload(value: AnyValue) -> str:

@@ -58,7 +58,7 @@ def _parser() -> Parser:
     parser.add_argument("--drop-field-ttls", action="store_true", help="accept that hash fields lose their TTLs")
     add_existing(parser)
     parser.add_argument("--dry-run", action="store_true", help="validate and summarize a file; write nothing")
-    parser.add_argument("--json", action="store_true", help="the report as JSON")
+    parser.add_argument("--json", action="store_true", help="print the report as JSON")
     live = parser.add_argument_group("importing from a running server")
     live.add_argument(
         "--cut-over", type=_pause_seconds, nargs="?", const=60, metavar="SECONDS",
@@ -71,7 +71,10 @@ def _parser() -> Parser:
     )  # fmt: skip
     live.add_argument("--source-user", default="", metavar="USER", help="the ACL user at the source")
     live.add_argument(
-        "--source-password", default="", metavar="PASSWORD", help=f"better in the environment, as {SOURCE_PASSWORD}"
+        "--source-password",
+        default="",
+        metavar="PASSWORD",
+        help=(f"the source's password; prefer setting {SOURCE_PASSWORD}"),
     )
     for name in ("cacert", "cert", "key"):
         live.add_argument(f"--source-{name}", default="", metavar="FILE", help=f"as --{name}, for rediss://")
@@ -153,7 +156,7 @@ def _import_files(
     unmapped = Selection([(number, number) for number, _ in options.db], options.match, options.exclude)
     compare = partial(agreement.difference, unmapped, lambda _: line.show("comparing the AOF with the dump"))
     files = source_files.resolve(Path(options.source), lambda sentence: line.say(f"redraft: {sentence}"), compare)
-    saved = Saved(files, selection, lambda part: line.show(f"reading through {_percent(part)}"))
+    saved = Saved(files, selection, lambda part: line.show(f"validating {_percent(part)}"))
     line.clear()
     result = report.of_saved(saved)
     return result if options.dry_run else result | FileImport(saved, reach, selection, line).run(options.existing)
@@ -195,7 +198,7 @@ def _import_live(
 ) -> dict[str, Any]:
     if options.existing == KEEP and not options.scan:
         raise UserError(
-            "redraft: --existing keep is for files of RDB and --scan: what follows would change the keys that are kept"
+            "redraft: --existing keep needs an RDB file or --scan: replicated writes would modify the kept keys"
         )
     with scratch("import", options.spool) as directory:
         live = LiveImport(connect, reach, selection, line, directory)

@@ -27,12 +27,12 @@ def transfer_leader(node: Asked, target: int) -> None:
     deadline = time.monotonic() + TRANSFER_SECONDS
     while pairs(node("REDRAFT", "STATUS"))["leader-id"] != target:
         if time.monotonic() >= deadline:
-            raise UserError("redraft: leadership was not handed over in time; see redraft members", exit_code=5)
+            raise UserError("redraft: leadership transfer timed out; see redraft members", exit_code=5)
         time.sleep(POLL_SECONDS)
 
 
 def balance_leaders(node: Asked) -> None:
-    """Have every shard led by its preferred leader. Raises UserError."""
+    """Transfer every shard to its preferred leader. Raises UserError."""
     node("REDRAFT", "BALANCE-LEADERS")
     fewest, deadline = None, 0.0
     while pending := _pending_transfers(node):

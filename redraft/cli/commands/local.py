@@ -1,8 +1,7 @@
-"""`redraft local --dir DIR`: a cluster on this machine, for trying things out.
+"""`redraft local --dir DIR`: run a development cluster on this machine.
 
-The directory holds one directory for each node, and `local.json`: the ports, and a secret that only these nodes know.
-Exit status: 0 all nodes ran until they were told to stop; 1 one ended before, or could not be stopped in order; 2 the
-command line is wrong.
+The directory holds one subdirectory per node, and `local.json` with the ports and the cluster secret. Exit status: 0
+all nodes ran until stopped; 1 a node exited early or did not shut down cleanly; 2 usage error.
 """
 
 from __future__ import annotations
@@ -25,10 +24,10 @@ from redraft.server.processes.local_cluster import Child, LocalCluster
 from redraft.storage.directory import make_directory, read_identity
 
 FILE, PROCESSES_FILE = "local.json", "processes.json"
-"""The file with the `Plan`, in the directory of `redraft local` and in that of `redraft server --processes`."""
+"""The files in which `redraft local` and `redraft server --processes` store their `Plan`."""
 WHOSE = {
-    FILE: "a cluster of redraft local: start it with that",
-    PROCESSES_FILE: "several processes: start them with --processes",
+    FILE: "a local cluster; start it with redraft local",
+    PROCESSES_FILE: "a multi-process server; start it with --processes",
 }
 OWN = (
     "port", "tls-port", "dir", "unixsocket", "node-id", "initial-cluster", "bootstrap", "await-cluster", "join",
@@ -40,7 +39,7 @@ MOST_NODES = 99
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """What the directory says of its cluster."""
+    """The persistent configuration of a local cluster."""
 
     ports: list[int]
     """The ports of node 1, node 2 and so on."""
@@ -49,22 +48,21 @@ class Plan(msgspec.Struct, frozen=True):
 
 
 def run(arguments: list[str]) -> int:
-    """Run the nodes until told to stop; the exit status. Raises UserError, StorageError."""
+    """Run the nodes until stopped, and return the exit status. Raises UserError, StorageError."""
     parser = Parser(
         prog="redraft local",
-        description="Run a cluster on this machine, all nodes below one directory. The same directory starts the same "
-        "cluster again.",
-        epilog="What follows -- goes to every node.",
+        description="Run a cluster on this machine. Reuse the directory to restart the same cluster.",
+        epilog="Options after -- are passed to every node.",
         examples=("redraft local --dir /tmp/cluster", "redraft local --dir /tmp/cluster -- --appendfsync everysec"),
     )
-    parser.add_argument(
-        "--dir", required=True, type=local_directory, help="where the nodes' directories are, or shall be"
-    )
-    parser.add_argument("--nodes", type=int, help="how many nodes (default: as many as the directory has, or 3)")
+    parser.add_argument("--dir", required=True, type=local_directory, help="the parent of the nodes' data directories")
+    parser.add_argument("--nodes", type=int, help="the number of nodes (default: as in the previous run, or 3)")
     parser.add_argument(
         "--port", type=int,
-        help=f"of the first node; the others have the next ones. 0: any that are free (default: those of the last "
-        f"time, or {FIRST_PORT})",
+        help=(
+            "the first of the nodes' consecutive ports; 0 picks free ports (default: as in the previous run, or "
+            f"{FIRST_PORT})"
+        ),
     )  # fmt: skip
     parser.add_argument("options", nargs="*", metavar="-- OPTION", help="options of `redraft server` for every node")
     options = parser.parse_args(arguments)
@@ -98,7 +96,7 @@ def _settings(words: list[str]) -> Settings:
         raise UserError("redraft: only server options may follow --, not a config file", exit_code=2)
     for name in (word.partition("=")[0].removeprefix("--").lower() for word in words if word.startswith("--")):
         if name in OWN:
-            raise UserError(f"redraft: the nodes cannot all have the same {name}: leave it out behind --", exit_code=2)
+            raise UserError(f"redraft: {name} is set per node; remove it from the options after --", exit_code=2)
     return Settings.from_command_line(words)
 
 
@@ -114,13 +112,13 @@ def _http_port(settings: Settings, number: int) -> int:
 
 
 def check_whose(path: Path, file: str = "") -> None:
-    """Raise UserError if a directory was made by another kind of start: the nodes would not find the data there. `file`
-    names this kind: `FILE`, `PROCESSES_FILE`, or nothing for a single node."""
+    """Raise UserError if the directory was created in another mode, so that the nodes would not find its data. `file`
+    identifies the current mode: `FILE`, `PROCESSES_FILE`, or empty for a single node."""
     for other, whose in WHOSE.items():
         if other != file and os.path.exists(path / other):  # Path.exists may raise PermissionError
-            raise UserError(f"redraft: {path} is of {whose}")
+            raise UserError(f"redraft: {path} belongs to {whose}")
     if file and read_identity(path) is not None:
-        raise UserError(f"redraft: {path} is of one node: start that by itself, or these in another directory")
+        raise UserError(f"redraft: {path} belongs to a single node; start that node alone, or use another directory")
 
 
 def make_plan(
@@ -131,7 +129,7 @@ def make_plan(
     known = _read(path)
     count = nodes if nodes is not None else len(known.ports) if known is not None else 3
     if not 1 <= count <= MOST_NODES:
-        raise UserError(f"redraft: --nodes is from 1 to {MOST_NODES}", exit_code=2)
+        raise UserError(f"redraft: --nodes must be from 1 to {MOST_NODES}", exit_code=2)
     if known is not None and len(known.ports) != count:
         raise UserError(f"redraft: {path.parent} has a cluster of {len(known.ports)} nodes, not {count}", exit_code=2)
     if port is None:
@@ -154,15 +152,15 @@ def _read(path: Path) -> Plan | None:
     try:
         plan = msgspec.json.decode(path.read_bytes(), type=Plan)
     except msgspec.MsgspecError as error:
-        raise StorageError(f"{path} is damaged: {error}") from error
+        raise StorageError(f"{path} is corrupt: {error}") from error
     if not plan.ports:
-        raise StorageError(f"{path} is damaged: it names no ports")
+        raise StorageError(f"{path} is corrupt: it names no ports")
     return plan
 
 
 def _from(first: int, count: int) -> list[int]:
     if not 1 <= first <= 65536 - count:
-        raise UserError(f"redraft: there are no {count} ports from {first} on", exit_code=2)
+        raise UserError(f"redraft: {count} ports starting at {first} do not fit in the range 1-65535", exit_code=2)
     return list(range(first, first + count))
 
 

@@ -1,8 +1,8 @@
-"""`redraft log dump DIR`: what is in the Raft log of a stopped node, entry by entry.
+"""`redraft log dump DIR`: print the Raft log of a stopped node.
 
-An entry is a fragment of what Redis would call an append-only file (see `shard.entry`), and is shown as the commands
-that it holds. Of a REDRAFT BULK, which has hundreds of keys and values in one argument, people are shown the keys.
-Nothing in the directory changes. Exit status: see `cli.common.offline`.
+A data entry resembles an AOF fragment (see `shard.entry`) and is printed as its commands. For REDRAFT BULK, which packs
+hundreds of keys and values into one argument, text output lists only the keys. The directory is not modified. Exit
+status: see `cli.common.offline`.
 """
 
 from __future__ import annotations
@@ -41,19 +41,19 @@ from redraft.storage.log_reader import LAST_NUMBER, GroupState, Hole, LogReader
 from redraft.storage.stopped import StoppedDirectory
 
 KINDS = {
-    "commands": "writes of clients",
-    "reap": "keys whose time is over, removed by the leader",
-    "internal": "other commands that nodes put into the log by themselves",
-    "change": "a change of the members",
-    "table": "a change of the config table",
+    "commands": "client writes",
+    "reap": "expired keys deleted by the leader",
+    "internal": "other commands issued by the nodes themselves",
+    "change": "a membership change",
+    "table": "a cluster metadata change",
     "no-op": "the beginning of a leader's term",
-    "empty": "no command at all",
-    "damaged": "what cannot be read",
+    "empty": "an entry without commands",
+    "damaged": "a corrupt or missing entry",
 }
 
 
 class Shown(NamedTuple):
-    """An entry, or entries that cannot be read, as they are shown."""
+    """A decoded log entry, or a range of unreadable entries."""
 
     kind: str
     first: Index
@@ -67,14 +67,16 @@ class Shown(NamedTuple):
 
 
 def run(arguments: list[str]) -> int:
-    """Run `redraft log`; the exit status. Raises UserError, StorageError."""
+    """Run `redraft log` and return the exit status. Raises UserError, StorageError."""
     parser = Parser(
-        prog="redraft log", description="The Raft log of a stopped node.", examples=("redraft log dump redraft-data",)
+        prog="redraft log",
+        description=("Inspect the Raft log of a stopped node."),
+        examples=("redraft log dump redraft-data",),
     )
     verbs = parser.add_subparsers(dest="verb", required=True)
     dump = verbs.add_parser(
         "dump",
-        help="show its entries",
+        help="print the log entries",
         epilog=_kinds_help(),
         formatter_class=_Formatter,
         examples=("redraft log dump redraft-data --group 1 --from 500 --limit 20",),
@@ -84,10 +86,12 @@ def run(arguments: list[str]) -> int:
     dump.add_argument(
         "--from", dest="first", type=non_negative, default=0, metavar="INDEX", help="the first entry to show"
     )
-    dump.add_argument("--to", dest="last", type=non_negative, default=LAST_NUMBER, metavar="INDEX", help="the last one")
+    dump.add_argument(
+        "--to", dest="last", type=non_negative, default=LAST_NUMBER, metavar="INDEX", help=("the last entry to show")
+    )
     dump.add_argument("--kind", action="append", choices=KINDS, help="only entries of this kind (may be repeated)")
-    dump.add_argument("--limit", type=non_negative, help="show no more entries than this")
-    dump.add_argument("--json", action="store_true", help="one JSON object a line")
+    dump.add_argument("--limit", type=non_negative, help="the maximum number of entries to print")
+    dump.add_argument("--json", action="store_true", help="print one JSON object per line")
     options = parser.parse_args(arguments)
     if options.first > options.last:
         parser.error("--from must not be greater than --to")
@@ -103,7 +107,7 @@ def _kinds_help() -> str:
 
 
 class _Dump:
-    """One run of the command."""
+    """Prints the selected logs and tracks whether any is corrupt."""
 
     def __init__(self, options: argparse.Namespace, directory: StoppedDirectory, log: LogReader) -> None:
         self._options = options
@@ -148,7 +152,7 @@ class _Dump:
         begun_with = f"begun with {members(start.conf)}" if start.conf.members() else members(start.conf)
         print(f"  the log begins after entry {start.index} of term {start.term}; {begun_with}")
         if installs:
-            print("  a snapshot was being installed when the node stopped: its next start begins this log anew")
+            print("  a snapshot was being installed when the node stopped: the next start resets this log")
 
     def _show_entries(self, state: GroupState) -> None:
         if 0 < (self._options.first or self._options.last) <= state.start.index:
@@ -173,7 +177,7 @@ class _Dump:
 
 
 def decoded(group: GroupId, entry: Entry) -> Shown:
-    """What an entry says."""
+    """Decode an entry. A corrupt one is returned with the kind "damaged"."""
     shown = Shown("empty", entry.index, entry.index, entry.term)
     try:
         if entry.kind is EntryKind.NOOP:
@@ -213,7 +217,11 @@ def _command_in_words(argv: list[bytes]) -> str:
         return words(argv)
     keys, number = brought.all_keys(), brought.database.removesuffix(bulk.MORE_OF_IT)
     more = "" if number == brought.database else "more of "
-    where = "the receipts of REDRAFT ONCE" if number == bulk.RECEIPTS else f"database {number.decode('latin-1')}"
+    where = (
+        ("the idempotency records of REDRAFT ONCE")
+        if number == bulk.RECEIPTS
+        else f"database {number.decode('latin-1')}"
+    )
     head = f"{words(argv[:6])} with {more}{len(keys)} {'key' if len(keys) == 1 else 'keys'} of {where}"
     return "\n        ".join([head, *map(quoted, keys)])
 
@@ -223,7 +231,7 @@ def _is_bulk(argv: list[bytes]) -> bool:
 
 
 def _maybe_bulk(argv: list[bytes]) -> bulk.Bulk | None:
-    """The keys that a command brings, if it is a REDRAFT BULK and they can be read."""
+    """The decoded payload of a valid REDRAFT BULK command; None for anything else."""
     try:
         return bulk.decode(argv[7]) if _is_bulk(argv) and argv[7:] else None
     except (msgspec.MsgspecError, UnicodeDecodeError):
@@ -246,7 +254,7 @@ def _after(shown: Shown) -> str:
     if shown.change is None:
         return ""
     if not shown.change.changes:
-        return ": the joint configuration is left"
+        return ": leave joint configuration"
     verbs = {ChangeKind.ADD_VOTER: "voter", ChangeKind.ADD_LEARNER: "learner", ChangeKind.REMOVE: "removed"}
     return ": " + ", ".join(f"node {each.node} {verbs[each.kind]}" for each in shown.change.changes)
 

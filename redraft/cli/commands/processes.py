@@ -1,13 +1,12 @@
-"""`redraft server --processes N`: a node for each core of a machine, all of one cluster.
+"""`redraft server --processes N`: run several nodes of one cluster on a machine, typically one per core.
 
-Each has a directory below `dir`, a port of its own, and with the others the port that clients are told. What this
-process itself does is to start them, also again, to stop them in order, to print what they print, and to keep
-their configuration the same (`server.processes.control_server`).
+Each node has a subdirectory of `dir` and a private port, and all share the client port. The parent process starts,
+restarts and gracefully stops them, relays their output, and keeps their configuration in sync
+(`server.processes.control_server`).
 
-Several machines are one cluster as several nodes are: `initial-cluster` names the machines, each with the port of all
-its processes, and `join` any node. Ids go round the machines, so that the first replicas of a shard are on different
-ones: of two machines with two processes each, the first has the nodes 1 and 3. Processes that have joined a cluster
-take their ids from their directories.
+A cluster can span machines: `initial-cluster` lists each machine with its shared port, and `join` names any node. Node
+ids are assigned round robin, so that a shard's initial replicas are on different machines: with two machines of two
+processes each, the first runs nodes 1 and 3. Processes that joined a cluster read their ids from their directories.
 """
 
 from __future__ import annotations
@@ -33,7 +32,7 @@ from redraft.server.system.cgroups import usable_cpus
 from redraft.storage.directory import make_directory, read_identity
 
 ANY_HOST = {"*": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::*": "::1", "::": "::1"}
-"""How `bind` names every address, and the one among these by which this machine reaches itself."""
+"""The loopback address for each wildcard that `bind` accepts."""
 
 
 def check(settings: Settings) -> None:
@@ -42,7 +41,9 @@ def check(settings: Settings) -> None:
     machines = members_to_found(settings)
     if machines and not settings.processes:
         raise UserError(
-            "redraft: with initial-cluster all machines have as many processes: say how many, and not auto", exit_code=2
+            "redraft: initial-cluster needs the same process count on all machines; set processes to a number, not "
+            "auto",
+            exit_code=2,
         )
     if max(port + 1, settings.http_port) + settings.processes - 1 > LAST_PORT:
         raise UserError(f"redraft: the ports of {settings.processes} processes would exceed {LAST_PORT}", exit_code=2)
@@ -77,8 +78,8 @@ def run(settings: Settings) -> int:
 
 
 def _check_nobody_is_missed(settings: Settings, ports: list[int], founders: Collection[int]) -> None:
-    """Processes that all have no data would found a cluster among themselves, so their ports are listened at first, as
-    that of a node alone is (`server.startup.member_probe`). Raises UserError, StorageError."""
+    """Before bootstrapping from empty directories, listen on the ports for members of an existing cluster, as a single
+    node does (`server.startup.member_probe`). Raises UserError, StorageError."""
     if any(read_identity(Path(settings.dir) / f"p{number}") for number in range(1, len(ports) + 1)):
         return
     if not settings.initial_cluster:
@@ -92,9 +93,7 @@ def _check_nobody_is_missed(settings: Settings, ports: list[int], founders: Coll
 def _port(settings: Settings) -> int:
     """The port that all processes share: `port` or `tls-port`. Raises UserError."""
     if bool(settings.port) == bool(settings.tls_port):
-        raise UserError(
-            "redraft: processes have one port together: set port or tls-port, and the other to 0", exit_code=2
-        )
+        raise UserError("redraft: processes share one port; set port or tls-port, and the other to 0", exit_code=2)
     if settings.tls_port and not settings.tls_cluster:
         raise UserError(
             "redraft: processes reach each other by the tls-port as well: set tls-cluster to yes", exit_code=2
@@ -108,12 +107,12 @@ def _machine(settings: Settings, port: int, machines: dict[NodeId, str]) -> tupl
     machine = founder(settings, machines, here) if machines else NodeId(1)
     here = machines.get(machine, here)
     if split_address(here)[0] in ANY_HOST:
-        raise UserError("redraft: other nodes need an address to reach these at: say it with --announce-address")
+        raise UserError("redraft: other nodes cannot connect to a wildcard address; set --announce-address")
     return machine, here
 
 
 def _children(settings: Settings, plan: Plan, port: int, near: str, machines: dict[NodeId, str]) -> list[Child]:
-    """The nodes of this machine. Raises UserError."""
+    """The child processes to run on this machine. Raises UserError."""
     count = len(plan.ports)
     machine, here = _machine(settings, port, machines)
     common = settings.text() + settings.overrides(each for each in OPTIONS if each.inert or each.hidden)
@@ -146,7 +145,7 @@ def _children(settings: Settings, plan: Plan, port: int, near: str, machines: di
 
 
 def _members(machines: dict[NodeId, str], count: int) -> dict[int, str]:
-    """The address of each founder, where each machine has `count` processes."""
+    """The address of each initial member, given `count` processes per machine."""
     return {
         (number - 1) * max(machines) + each: _behind(address, number)
         for each, address in sorted(machines.items())
@@ -171,8 +170,8 @@ def _joined(path: Path, founders: list[int]) -> list[int]:
         return []
     if None in settled:
         raise UserError(
-            f"redraft: {path / f'p{settled.index(None) + 1}'} has no data, and the others are of a cluster: say --join"
-            " HOST:PORT, of a node there"
+            f"redraft: {path / f'p{settled.index(None) + 1}'} has no data, but the other processes belong to a "
+            "cluster; use --join HOST:PORT with a member's address"
         )
     return [each.node_id for each in settled if each is not None]
 

@@ -1,8 +1,7 @@
-"""`redraft recover --dir DIR`: go on with one node when the majority of its cluster is gone for good. With several
-directories, `--dir DIR --dir DIR --to NEW`, go on with what all these have.
+"""`redraft recover --dir DIR`: force a new single-node cluster after a permanent loss of quorum.
 
-Exit status: 0 it is done; 1 the directory cannot be used; 2 the command line is wrong, or it was not confirmed; 3 a
-node is running there.
+`--dir DIR --dir DIR --to NEW` merges the data of several surviving nodes. Exit status: 0 success; 1 the directory is
+unusable; 2 usage error or not confirmed; 3 a node is running in the directory.
 """
 
 from __future__ import annotations
@@ -24,37 +23,41 @@ from redraft.storage.log_store import LogStore
 
 CONFIRMATION = "recover"
 TOGETHER = """
-This makes a new cluster of one node that has all of this. The directories stay as they are.
-  * What only nodes have acknowledged that are not named here is lost. Name all that are left.
-  * The last entries may never have been acknowledged; now all of them count.
-  * Do not start the old nodes again: together they might go on as the old cluster.
+This creates a single-node cluster from these shards. The source directories are not modified.
+  * Writes that reached only unlisted nodes are lost. List every surviving node.
+  * The last entries may never have been acknowledged, but will be committed.
+  * Do not restart the old nodes: they might form a quorum and continue as the old cluster.
 """
 
 
 def run(arguments: list[str]) -> int:
-    """Run `redraft recover`; the exit status. Raises UserError, StorageError."""
+    """Run `redraft recover` and return the exit status. Raises UserError, StorageError."""
     parser = Parser(
         prog="redraft recover",
-        description="Make a stopped node a cluster of its own, with all that is in its log, when the majority of its "
-        "cluster is gone for good. Writes that were acknowledged without it are lost.",
+        description=(
+            "Force a new single-node cluster from a stopped node after a permanent loss of quorum. Its whole log is "
+            "kept; acknowledged writes that did not reach it are lost."
+        ),
         examples=("redraft recover --dir n1", "redraft recover --dir n1 --dir n2 --to together"),
     )
     parser.add_argument(
         "--dir", required=True, action="append", type=local_directory,
-        help="the node's data directory; give those of all nodes that are left: of each shard the one counts that has"
-        " most of it",
+        help=(
+            "the node's data directory; repeat for every surviving node to use the most complete replica of each "
+            "shard"
+        ),
     )  # fmt: skip
     parser.add_argument(
         "--to",
         type=local_directory,
         metavar="NEW",
-        help="with several: the data directory of the new cluster's first node",
+        help="with several --dir: the data directory to create",
     )
-    parser.add_argument("--yes", action="store_true", help="do it without asking")
+    parser.add_argument("--yes", action="store_true", help="skip the confirmation prompt")
     options = parser.parse_args(arguments)
     paths = [Path(each) for each in options.dir]
     if (len(paths) > 1) != bool(options.to):
-        parser.error("several directories need --to, where what they have is put together; one does not take it")
+        parser.error("several directories need --to; a single one is recovered in place, without --to")
     if len({path.resolve() for path in paths}) < len(paths):
         parser.error("a directory is given twice")
     if options.to and any(Path(options.to).resolve().is_relative_to(path.resolve()) for path in paths):
@@ -72,7 +75,7 @@ def run(arguments: list[str]) -> int:
 
 
 def _unite(paths: list[Path], new: Path, *, yes: bool) -> int:
-    """Make a new node of what several have. Raises UserError, StorageError."""
+    """Merge the surviving directories into a new node. Raises UserError, StorageError."""
     require_empty(new)
     with ExitStack() as stack:
         left = [stack.enter_context(merge_survivors.opened(path)) for path in paths]
@@ -87,31 +90,31 @@ def _unite(paths: list[Path], new: Path, *, yes: bool) -> int:
     if not all(image.is_whole for image in images.values()):
         print(_repair_first(new))
     print(f"start it with: redraft server --dir {new}")
-    print("it needs the options that the old nodes had, and new nodes come to it with --join HOST:PORT")
+    print("use the old nodes' options, and add new nodes with --join HOST:PORT")
     return 0
 
 
 def _origin(shard: GroupId, log: merge_survivors.Remains | None, image: merge_survivors.ChosenImage | None) -> str:
-    """Whose log a shard gets, and whose image."""
+    """Describe which survivors supply a shard's log and image."""
     if log is None or image is None:
-        return "nobody has it, and it will be empty"
+        return "no replica survives; it will be empty"
     term, last = log.end(shard)
     told = f"from {log.directory.path}, whose log ends with entry {last} of term {term}"
     if not image.is_whole:
-        return f"{told}; its image is damaged, and no other can take its place: a repair may cost keys"
+        return f"{told}; its image is corrupt and has no replacement: a repair may lose keys"
     if image.survivor is None:
-        return f"{told}; its image is damaged, but the log has all that was in it"
+        return f"{told}; its image is corrupt, but can be rebuilt from the log"
     if image.survivor is not log:
-        return f"{told}; its image is damaged, and that of {image.survivor.directory.path} takes its place"
+        return f"{told}; its image is corrupt, so the one in {image.survivor.directory.path} is used"
     return told
 
 
 def _repair_first(path: Path) -> str:
-    return f"an image is damaged; before you start the node, run: redraft repair {path}"
+    return f"an image is corrupt; before you start the node, run: redraft repair {path}"
 
 
 def _recover(path: Path, *, yes: bool) -> int:
-    """Make a node a cluster of its own. Raises UserError, StorageError."""
+    """Turn a node into a single-node cluster in place. Raises UserError, StorageError."""
     with ExitStack() as stack:
         directory = stack.enter_context(DataDirectory(path))
         store = LogStore.of(directory)
@@ -123,7 +126,7 @@ def _recover(path: Path, *, yes: bool) -> int:
             group for group, image in zip(shard_groups(directory.identity), images, strict=True) if not image.is_whole()
         ]
         if complete_recovery(directory, store, images):
-            print("the recovery that was begun is complete")
+            print("completed the interrupted recovery")
         else:
             elsewhere = shards_elsewhere(directory, store)
             survivor = look(directory, store, images)
@@ -134,10 +137,10 @@ def _recover(path: Path, *, yes: bool) -> int:
             print(_warning(survivor, path, elsewhere, damaged), end="")
             confirm(CONFIRMATION, yes=yes)
             recover(directory, store, images)
-        print(f"node {directory.identity.node_id} is a cluster of its own now, {directory.identity.cluster_id}")
+        print(f"node {directory.identity.node_id} is now the only member of cluster {directory.identity.cluster_id}")
         if damaged:
             print(_repair_first(path))
-        print("start it with the options that it had; new nodes come to it with --join HOST:PORT")
+        print("start it with its previous options, and add new nodes with --join HOST:PORT")
     return 0
 
 
@@ -150,23 +153,23 @@ def _warning(survivor: Survivor, path: Path, elsewhere: list[GroupId], damaged: 
         f" up to entry {survivor.commit} it is known to be committed",
         "",
         "This makes it the only member of a new cluster that has everything in this log.",
-        f"  * What the other nodes have acknowledged after entry {survivor.last} without this one is lost.",
+        f"  * Writes that the other nodes acknowledged after entry {survivor.last} are lost.",
     ]
     if first_unknown <= survivor.last:
         which = f"Entry {survivor.last}" if first_unknown == survivor.last else f"From entry {first_unknown} on, writes"
-        lines.append(f"  * {which} may never have been acknowledged; now all of it counts.")
+        lines.append(f"  * {which} may never have been acknowledged, but will be committed.")
     if not survivor.conf.is_voter(survivor.node):
-        lines.append("  * This node does not vote: acknowledged writes need not have been on it. A voter is better.")
+        lines.append("  * This node is a learner and may lack acknowledged writes. Prefer a voter.")
     if elsewhere:
         which = f"shards {', '.join(map(str, elsewhere))}" if len(elsewhere) > 1 else f"shard {elsewhere[0]}"
-        lines.append(f"  * It has nothing of {which}: nothing will be there.")
-    lines += [f"  * Its image of shard {group} is damaged: a repair may cost keys." for group in damaged]
+        lines.append(f"  * It has no replica of {which}, which will be empty.")
+    lines += [f"  * Its image of shard {group} is corrupt: a repair may lose keys." for group in damaged]
     lines += [
-        "  * If several nodes are left, do not recover one of them alone: each may have what the others lack. Bring",
-        "    their directories to one machine, and say: redraft recover --dir THIS --dir OTHER --to NEW",
-        "  * The other nodes of the old cluster are refused from now on. If it is lost, do not start them: together",
-        "    they might go on as the old cluster. Delete their directories, and let new nodes join. If it goes on,",
-        "    and this is a copy, leave them as they are.",
+        "  * If several nodes survive, do not recover one of them alone: each may have data that the others lack. Copy",
+        "    their directories to one machine, and run: redraft recover --dir THIS --dir OTHER --to NEW",
+        "  * The new cluster rejects the other old nodes. If the old cluster is lost, do not restart them: they might",
+        "    form a quorum. Delete their directories, and let new nodes join. If the old cluster is still in use",
+        "    and this directory is a copy, leave them as they are.",
         "",
     ]
     return "\n".join(lines)

@@ -1,7 +1,7 @@
-"""`redraft repair DIR`: go on with what can be read of the damaged directory of a node that is alone in its cluster.
+"""`redraft repair DIR`: salvage the readable data in the corrupt directory of a single-node cluster.
 
-Exit status: 0 it is done, or there is nothing to do; 1 it cannot be done; 2 the command line is wrong, or it was not
-confirmed; 3 a node is running there.
+Exit status: 0 repaired or not corrupt; 1 cannot be repaired; 2 usage error or not confirmed; 3 a node is running in the
+directory.
 """
 
 from __future__ import annotations
@@ -28,15 +28,17 @@ CONFIRMATION = "repair"
 
 
 def run(arguments: list[str]) -> int:
-    """Run `redraft repair`; the exit status. Raises UserError, StorageError."""
+    """Run `redraft repair` and return the exit status. Raises UserError, StorageError."""
     parser = Parser(
         prog="redraft repair",
-        description="Make the damaged directory of a node that is alone in its cluster anew, of what can be read of "
-        "it, and say what is lost. The old directory is kept beside the new one.",
+        description=(
+            "Rebuild the corrupt directory of a single-node cluster from its readable data. Reports what is lost, "
+            "and keeps the old directory next to the new one."
+        ),
         examples=("redraft repair redraft-data",),
     )
     parser.add_argument("dir", help="the node's data directory")
-    parser.add_argument("--yes", action="store_true", help="do it without asking")
+    parser.add_argument("--yes", action="store_true", help="skip the confirmation prompt")
     options = parser.parse_args(arguments)
     if not options.dir:
         parser.error("the directory name is empty")
@@ -46,13 +48,13 @@ def run(arguments: list[str]) -> int:
         new, scratch = path.with_name(path.name + ".repaired"), path.with_name(path.name + ".scratch")
         for left in (new, scratch):
             if left.exists():
-                raise UserError(f"redraft: {left} is in the way, perhaps of a repair that was broken off: remove it")
+                raise UserError(f"redraft: {left} already exists, possibly from an interrupted repair; remove it")
         try:
             _require_alone(directory, scratch)
             shutil.rmtree(scratch, ignore_errors=True)
             found = make_anew(directory, new, scratch)
             if found.is_whole:
-                print(f"nothing in {path} is damaged: start the node")
+                print(f"no corruption found in {path}: start the node")
                 return 0
             print(_report(directory, found), end="")
             confirm(CONFIRMATION, yes=options.yes)
@@ -67,7 +69,7 @@ def run(arguments: list[str]) -> int:
         finally:
             for left in (new, scratch):
                 shutil.rmtree(left, ignore_errors=True)
-    print(f"{path} has what is left; the old directory is {kept}")
+    print(f"repaired {path}; the old directory is {kept}")
     if foreign := sorted(each.name for each in kept.iterdir() if not any(map(each.match, OWN_NAMES))):
         print(f"not part of the node's data, and left in the old directory: {', '.join(foreign)}")
     return 0
@@ -95,8 +97,8 @@ def _copy_access(old: Path, new: Path) -> None:
 
 
 def _replace(path: Path, new: Path, kept: Path) -> None:
-    """Put `new` in the place of `path`, which becomes `kept`. If that fails or is interrupted, `path` stays as it was:
-    a node that finds nothing there starts without data. Raises UserError."""
+    """Rename `path` to `kept` and `new` to `path`. Roll back on failure or interruption, because a node whose directory
+    is missing would start empty. Raises UserError."""
     try:
         try:
             path.rename(kept)
@@ -111,20 +113,20 @@ def _replace(path: Path, new: Path, kept: Path) -> None:
 
 
 def _require_alone(directory: StoppedDirectory, scratch: Path) -> None:
-    """Raises UserError for a node that has, or may have, others beside it."""
+    """Raise UserError if the node's cluster has, or may have, other members."""
     path, node = directory.path, directory.identity.node_id
     if any(map(directory.has_obsolete_log, shard_groups(directory.identity))):
         raise UserError(
-            f"redraft: {path} was taking its data from another node, or leaving it to others: it is not alone."
-            " Delete it, and join anew"
+            f"redraft: {path} was installing a snapshot or dropping a replica, so its cluster has other members. "
+            "Delete it, and join again"
         )
     members = members_of(directory, scratch)
     if len(members) > 1:
         names = " ".join(map(str, sorted(members)))
         raise UserError(
-            f"redraft: node {node} is one of the members {names}: it may not forget what it has acknowledged to them.\n"
-            f"  The others have its data. Start a new node with --join, in an empty directory, and say\n"
-            f"  redraft replace {node} NEW. If the majority is gone for good, see redraft recover."
+            f"redraft: node {node} is one of the members {names}, so it must not drop entries that it "
+            "acknowledged.\n  The other members have its data. Start a new node with --join in an empty directory, "
+            f"and run\n  redraft replace {node} NEW. If a majority is permanently lost, see redraft recover."
         )
 
 
@@ -132,7 +134,7 @@ def _report(directory: StoppedDirectory, found: Found) -> str:
     lines = [f"node {directory.identity.node_id} of cluster {directory.identity.cluster_id}, {directory.path}"]
     lines += [f"damaged: {sentence}" for sentence in found.damage]
     lines += [
-        f"damaged: the image of shard {group}: a start reads its keys from the log, so nothing of it is lost"
+        f"damaged: the image of shard {group}: the next start rebuilds it from the log, so no keys are lost"
         for group in found.replayed
     ]
     for group, image in found.images.items():
@@ -149,14 +151,14 @@ def _report(directory: StoppedDirectory, found: Found) -> str:
         f"kept: {count} entries of group {group}'s log, which ends with entry {last}"
         for group, (count, last) in found.entries.items()
     ]
-    lines += ["", "What is kept behind a lost entry is executed on what is left without it."]
+    lines += ["", "Entries after a lost entry are replayed without its effects."]
     if len(found.images) > 1:
         lines += [
-            "Group 0 is the config table, and each other group is the shard of its number.",
-            "An image may still have keys of slots that have moved away. They count here, but another shard has them.",
-            "The node settles which shard owns which slots when it starts; a move that is under way is not resumed.",
+            "Group 0 is the cluster metadata; group N is shard N.",
+            "The counts may include leftover keys of slots that have migrated to another shard.",
+            "The node recovers slot ownership when it starts; an unfinished migration is not resumed.",
         ]
-    lines += ["The old directory stays beside the new one, as it is.", ""]
+    lines += ["The old directory is kept unchanged next to the new one.", ""]
     return "\n".join(lines)
 
 
@@ -173,6 +175,6 @@ def _lost_keys(group: GroupId, keyspace: KeyspaceMeta, lost: LostKeys) -> str:
 
     if lost.key:
         return f"lost: shard {group}'s key {named(lost.key)}: {lost.reason}"
-    after = f"behind {place(lost.after)}" if lost.after else "from the first"
-    before = f"before {place(lost.before)}" if lost.before else "to the last"
-    return f"lost: shard {group}'s keys {after} and {before.removesuffix(',')}, as many as there were: {lost.reason}"
+    after = f"after {place(lost.after)}" if lost.after else "from the start"
+    before = f"before {place(lost.before)}" if lost.before else "to the end"
+    return f"lost: shard {group}'s keys {after} and {before.removesuffix(',')} (count unknown): {lost.reason}"

@@ -1,4 +1,4 @@
-"""`redraft rebalance`, `replicas`, `diff`: which nodes hold which shards, and what has changed."""
+"""Replica placement and membership changes: `redraft rebalance`, `replicas`, `promote`, `remove` and `diff`."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ NOBODY_LEADS = "but nobody leads"
 UNDER_WAY = "a change is under way: "
 PAUSE_SECONDS = 0.5
 STUCK_SECONDS = 600
-"""How long the config table may stay as it is while something goes on: a large shard comes to a node in one step."""
+"""How long to wait without a metadata change. Copying a large shard to a node is a single step."""
 
 
 def replicas(node: Asked, shard: int, nodes: list[int]) -> dict[str, Any]:
-    """Have a shard held by some nodes, and by no others; it is done when this returns. Raises UserError."""
+    """Place a shard's replicas on exactly `nodes`, and wait for completion. Raises UserError."""
     if len({*nodes}) < len(nodes):
         raise UserError("redraft: a node is given twice; it can hold only one replica of a shard", exit_code=2)
     _insist(node, ("REPLICAS", str(shard), *map(str, nodes)), lambda _: None)
@@ -29,8 +29,8 @@ def replicas(node: Asked, shard: int, nodes: list[int]) -> dict[str, Any]:
 
 
 def promote(node: AnyNode, number: int) -> dict[str, Any]:
-    """Make a learner a voter. Raises UserError, also if it is a voter already, unless this call may have promoted it
-    through a node that was lost."""
+    """Promote a learner. Raises UserError, also if the node is already a voter, unless the command was retried after a
+    lost connection."""
     try:
         node("REDRAFT", "PROMOTE", str(number))
     except RefusedError as error:
@@ -40,8 +40,8 @@ def promote(node: AnyNode, number: int) -> dict[str, Any]:
 
 
 def rebalance_replicas(node: Asked, watched: Callable[[], AnyNode], *, dry_run: bool) -> list[dict[str, Any]]:
-    """Move replicas until all nodes hold equally many. The planned moves are printed first, and returned. `watched`
-    makes a second connection, which polls the progress. Raises UserError."""
+    """Balance replicas across nodes. The plan is printed first, and returned. `watched` opens a second connection,
+    which polls the progress. Raises UserError."""
     moves = maps(node("REDRAFT", "REBALANCE", "PLAN"))
     if dry_run:
         return moves
@@ -63,19 +63,19 @@ def rebalance_replicas(node: Asked, watched: Callable[[], AnyNode], *, dry_run: 
 
 
 def in_words(move: dict[str, Any]) -> str:
-    """Describe one move of `rebalance_replicas` for people."""
+    """Format one step of the plan of `rebalance_replicas`."""
     return f"shard {move['id']}: from nodes {shown(move['from'])} to {shown(move['to'])}"
 
 
 def _is_made(move: dict[str, Any], shards: list[dict[str, Any]]) -> bool:
-    """Whether a shard is on the nodes where it is to be, and those that it had before have let go of it."""
+    """Whether the shard is on its target nodes, and its former replicas have been dropped."""
     return any(
         shard["id"] == move["id"] and {*shard["replicas"]} == {*move["to"]} and not shard["leaving"] for shard in shards
     )
 
 
 def _in_a_line(done: int, count: int, seconds: float) -> str:
-    """How far moves are, for people.
+    """Format the progress of a replica rebalance.
 
     >>> _in_a_line(1, 4, 20.0)
     '[#####...............] 1 of 4 shards, 3 a minute, about 60 s left'
@@ -87,9 +87,8 @@ def _in_a_line(done: int, count: int, seconds: float) -> str:
 def take_out(
     node: NodeClient, others: Callable[[], NodeClient], number: int, *words: str, successor: int | None = None
 ) -> None:
-    """Have a node taken out of the cluster, with a successor if another one is to take its place; before that it hands
-    over all that it has. Where another one is leaving, that is waited for. If the node that was asked dies, another one
-    is asked, to which `others` connects. Raises UserError."""
+    """Drain a node and remove it, optionally replacing it with `successor`. Waits if another node is being removed. If
+    the queried node fails, reconnects through `others`. Raises UserError."""
     is_told = waits = False
 
     def tell(table: dict[str, Any]) -> None:
@@ -98,19 +97,19 @@ def take_out(
         for each in maps(table.get("nodes", [])):
             if each["id"] == number and each["leaving"] and each["successor"] != successor:
                 other = f"node {each['successor']}" if each["successor"] else "no other node"
-                raise UserError(f"redraft: by now {other} is to take the place of node {number}")
+                raise UserError(f"redraft: a concurrent request has chosen {other} to replace node {number}")
         if is_new:
-            print(f"node {number} hands over what it has", file=sys.stderr)
+            print(f"draining node {number}", file=sys.stderr)
 
     while True:
         try:
             return _insist(node, words, tell)
         except UserError as error:
             if is_told and f"node {number} is not a member" in str(error):
-                return None  # it is out by now
+                return None  # the earlier request completed
             if UNDER_WAY in str(error):
                 if not waits:
-                    print(f"{str(error).partition(UNDER_WAY)[2]}: node {number} waits for that", file=sys.stderr)
+                    print(f"{str(error).partition(UNDER_WAY)[2]}; waiting to remove node {number}", file=sys.stderr)
                 waits = True
                 time.sleep(PAUSE_SECONDS)
                 continue
@@ -134,10 +133,11 @@ def _insist(
     again: Callable[[dict[str, Any]], None],
     meanwhile: Callable[[], None] | None = None,
 ) -> None:
-    """Repeat a REDRAFT command that timed out until it succeeds, as long as the config table keeps changing
-    (`STUCK_SECONDS`): asking twice does no harm, unless somebody else has decided otherwise since. `again` is called
-    with the config table before each time but the first, and may raise UserError; `meanwhile` is called now and
-    then."""
+    """Retry a REDRAFT command after a timeout, as long as the cluster metadata keeps changing (`STUCK_SECONDS`).
+
+    A retry is harmless unless a conflicting request was made in between. So `again` is called with the metadata before
+    each retry, and may raise UserError. `meanwhile` is called periodically while waiting for a reply.
+    """
     version, since, is_told = -1, 0.0, False
     while True:
         try:
@@ -154,21 +154,21 @@ def _insist(
             elif not is_told:
                 is_told = True
                 doing = str(error).partition(f"{NOT_IN_TIME}: ")[2]
-                print(f"{doing}: it takes a while, and redraft status tells how far the nodes are", file=sys.stderr)
+                print(f"{doing}: still in progress; see redraft status", file=sys.stderr)
             again(table)
 
 
 def differences(before: dict[str, Any], after: dict[str, Any]) -> Iterator[str]:
-    """What has changed from one version of the config table to another, in sentences."""
+    """Describe each difference between two versions of the cluster metadata."""
     if before["level"] != after["level"]:
         yield f"the feature level is {after['level']}, and was {before['level']}"
     for kind, rows in (("node", "nodes"), ("shard", "shards")):
         old, new = ({row["id"]: row for row in table[rows]} for table in (before, after))
         for number in sorted({*old, *new}):
             if number not in new:
-                yield f"{kind} {number} is gone"
+                yield f"{kind} {number} was removed"
             elif number not in old:
-                yield f"{kind} {number} is new"
+                yield f"{kind} {number} was added"
             for name, value in new.get(number, {}).items():
                 if number in old and old[number].get(name) != value:
                     yield f"{kind} {number}: {name} {shown(value)}, was {shown(old[number].get(name))}"

@@ -1,8 +1,8 @@
-"""`redraft restore --from DIR --dir NEW [--at TIME]`: make a new cluster of a backup. Or, with `--into HOST:PORT`,
-bring keys of it to a cluster that runs.
+"""`redraft restore --from DIR --dir NEW [--at TIME]`: create a cluster from a backup. With `--into HOST:PORT`, import
+the backup's keys into a running cluster instead.
 
-Exit status: 0 it is done; 1 it cannot be done; 2 the command line is wrong; 3 no node answers; 4 the target has refused
-something, which is named.
+Exit status: 0 success; 1 failure; 2 usage error; 3 no node is reachable; 4 the target rejected some data, which the
+report lists.
 """
 
 from __future__ import annotations
@@ -42,11 +42,13 @@ _INTO_ONLY = ("db", "match", "existing", "password", "tls", "cacert", "cert", "k
 
 
 def run(words: list[str]) -> int:
-    """Run `redraft restore`; the exit status. Raises UserError, StorageError."""
+    """Run `redraft restore` and return the exit status. Raises UserError, StorageError."""
     parser = Parser(
         prog="redraft restore",
-        description="Make the directory of a node that is a cluster of its own, with all that a backup has. Other nodes"
-        " can join it, and it can have other shards (redraft split). Or bring keys of a backup to a cluster that runs.",
+        description=(
+            "Restore a backup as a new single-node cluster, or import its keys into a running one. A restored "
+            "cluster can then be joined by other nodes and resharded (redraft split)."
+        ),
         examples=(
             "redraft restore --from backups --at '2026-11-29 12:00:00' --dir restored",
             "redraft restore --from backups --into localhost:7001 --match 'user:*' --existing replace",
@@ -54,9 +56,9 @@ def run(words: list[str]) -> int:
     )
     parser.add_argument(
         "--from", dest="source", required=True, metavar="DIR",
-        help="the directory of the backups, or s3://BUCKET[/PREFIX]",
+        help="the backup directory, or s3://BUCKET[/PREFIX]",
     )  # fmt: skip
-    parser.add_argument("--backup", metavar="NAME", help="which one; else the newest that will do")
+    parser.add_argument("--backup", metavar="NAME", help="the backup to restore (default: the newest suitable one)")
     parser.add_argument(
         "--at", type=parse_time, default=None, metavar="TIME",
         help="as of this time: '2026-11-29 12:00:00' (UTC), 2026-11-29T13:00:00+01:00, or Unix seconds or milliseconds;"
@@ -68,13 +70,13 @@ def run(words: list[str]) -> int:
     )
     where = parser.add_mutually_exclusive_group(required=True)
     where.add_argument("--dir", metavar="NEW", help="the new node's data directory")
-    where.add_argument("--into", action=NodeAddresses, metavar="HOST[:PORT]", help="any node of a cluster that runs")
-    parser.add_argument("--dry-run", action="store_true", help="only tell what would be made or brought")
-    into = parser.add_argument_group("into a cluster that runs")
+    where.add_argument("--into", action=NodeAddresses, metavar="HOST[:PORT]", help="any node of the target cluster")
+    parser.add_argument("--dry-run", action="store_true", help="report what would be restored; write nothing")
+    into = parser.add_argument_group("restoring into a running cluster")
     add_access_options(into)
     add_selection(into)
     add_existing(into)
-    parser.add_argument("--json", action="store_true", help="the report as JSON")
+    parser.add_argument("--json", action="store_true", help="print the report as JSON")
     options = parser.parse_args(words)
     for name in ("dir", "into", "backup"):
         if getattr(options, name) == "":
@@ -86,7 +88,9 @@ def run(words: list[str]) -> int:
         if "://" in options.dir:
             parser.error("--dir takes a directory, not a URL; use --into for a running cluster")
         result, lines = _restore(options, Path(options.dir), dry_run=options.dry_run)
-        lines.append("nothing was made" if options.dry_run else f"start it with: redraft server --dir {options.dir}")
+        lines.append(
+            "dry run: nothing was written" if options.dry_run else f"start it with: redraft server --dir {options.dir}"
+        )
         print(json.dumps(result) if options.json else "\n".join(lines))
         return 0
     reach = Reacher(options.into, options.password, tls_of(parser, options))
@@ -98,7 +102,7 @@ def run(words: list[str]) -> int:
             selection = Selection(options.db, options.match)
             done = LiveImport(connect, reach, selection, line, path).scan(options.existing, only_reads=options.dry_run)
     line.clear()
-    done["written-by"] = "all that it has" if selection.is_whole else "what was asked for"
+    done["written-by"] = "all keys" if selection.is_whole else "selected keys"
     report.tell({"source": f"backup {result['backup']}", **done}, as_json=options.json)
     return 0 if report.is_complete(done) else NOT_ALL
 
@@ -131,7 +135,7 @@ def _restore(options: argparse.Namespace, path: Path, *, dry_run: bool = False) 
         lines.append(f"shard {shard} is as of {moment(time_ms)}" if time_ms else f"shard {shard} {empty}")
     until = moment(covered.until_ms if options.at is None else min(options.at, covered.until_ms))
     if plan.is_partial:
-        lines += [*covered.problems, f"partial restore: nothing is known of what came after {until} in some shards"]
+        lines += [*covered.problems, f"partial restore: some shards may lack writes after {until}"]
     elif backup.chain:
         lines.append(f"it has every write acknowledged until {until}")
     return {"backup": backup.name, "until": until, "partial": plan.is_partial, "dry-run": dry_run}, lines

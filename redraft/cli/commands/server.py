@@ -1,4 +1,4 @@
-"""`redraft server`: run a node, or look at what its configuration comes to."""
+"""`redraft server`: run a node, or check or print its configuration."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ usage: redraft server [CONFIG-FILE | -] [--OPTION VALUE ...] [--check-config | -
 Runs a node: by default a durable one on 127.0.0.1:6379. The options are those of the configuration file and take
 precedence over it; conf/redraft.conf explains them all.
 
-  --check-config                        say whether a node could start with these options, and do not start it
+  --check-config                        validate the configuration and exit
   --print-config                        print all options as a configuration file, including passwords
 """
 _EXAMPLES = """
-for example:
+examples:
   redraft server --port 7001 --dir data --requirepass secret
   redraft server /etc/redraft.conf --check-config
 """
@@ -28,7 +28,7 @@ CHECK, PRINT = "--check-config", "--print-config"
 
 
 def run(words: list[str]) -> int:
-    """Run a node until it is told to stop; the exit status."""
+    """Run a node until it is stopped, and return the exit status."""
     if _wants_help(words):
         print(_HEAD + help_text() + _EXAMPLES, end="")
         return 0

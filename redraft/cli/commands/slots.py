@@ -1,7 +1,6 @@
-"""`redraft move`, `moves`, `cancel`, and the slots' part of `redraft rebalance`.
+"""Slot migration subcommands: `redraft move`, `split`, `moves`, `cancel`, and the slot phase of `rebalance`.
 
-The cluster carries out a move by itself: it goes on when the command that asked for it is interrupted. Running the same
-command again shows its progress.
+Migrations run in the cluster, and continue if the command is interrupted. Running it again shows their progress.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_of
 LOOK_SECONDS = 0.2
 OVER = ("done", "cancelled")
 MEASURES = ("keys", "bytes", "load", "slots")
-"""What `rebalance` can even out."""
+"""The metrics that `rebalance` can balance."""
 NO_LEADER = ("CLUSTERDOWN", "UNKNOWN")
 """The error codes of a cluster that has no leader for the moment."""
 CROSSSLOT_WARNING = (
@@ -35,7 +34,7 @@ CROSSSLOT_WARNING = (
 
 
 def moves(node: Asked) -> list[dict[str, Any]]:
-    """The moves that are under way, and the last ones that are over, as the cluster tells them."""
+    """The active and recently finished migrations, in order of id."""
     return sorted(maps(node("REDRAFT", "MOVES")), key=lambda each: int(each["id"]))
 
 
@@ -44,7 +43,7 @@ def move(node: Asked, slots: str, shard: int, *, waits: bool) -> list[dict[str, 
     numbers = node("REDRAFT", "MOVE", slots, str(shard))
     if waits:
         return all_done(wait(node, numbers))
-    while True:  # the leader of a source may hear of its move later than the node that was asked
+    while True:  # the source's leader may learn of the migration later than the queried node
         under_way = {*pairs(node("REDRAFT", "TABLE"))["moves"]}.intersection(numbers)
         found = [each for each in moves(node) if each["id"] in numbers]
         if under_way <= {each["id"] for each in found}:
@@ -53,11 +52,10 @@ def move(node: Asked, slots: str, shard: int, *, waits: bool) -> list[dict[str, 
 
 
 def split(node: Asked, shard: int, *how: str) -> list[dict[str, Any]]:
-    """Give slots of a shard to others; the moves that bring them there: none if it is divided so already. Raises
-    UserError."""
+    """Split a shard and return the migrations; none if it was already split this way. Raises UserError."""
     print(CROSSSLOT_WARNING, file=sys.stderr)
     last = pairs(node("REDRAFT", "TABLE")).get("last-move")
-    after = () if last is None else ("AFTER", str(last))  # an older version may divide it twice if a node is lost
+    after = () if last is None else ("AFTER", str(last))  # on an older release, a retry may split twice
     words = ("REDRAFT", "SPLIT", str(shard), *how, *after)
     try:
         numbers = node(*words)
@@ -66,18 +64,18 @@ def split(node: Asked, shard: int, *how: str) -> list[dict[str, Any]]:
             return []
         if HAVE_BEGUN not in str(error):
             raise
-        numbers = node(*words)  # the node has heard of the newer moves by now, and knows whether they are this split's
+        numbers = node(*words)  # the node now knows the newer migrations, and whether they belong to this split
     return all_done(wait(node, numbers))
 
 
 def cancel(node: Asked, numbers: Collection[int] | None) -> list[dict[str, Any]]:
-    """End moves without moving anything, and return them; None stands for all that are under way. Raises UserError if
-    it was too late for one: the others are cancelled all the same."""
+    """Cancel migrations (all active ones if `numbers` is None) and return them. Raises UserError if it was too late for
+    one; the others are still cancelled."""
     numbers = sorted({*(pairs(node("REDRAFT", "TABLE"))["moves"] if numbers is None else numbers)})
     known: dict[int, dict[str, Any]] = {}
     with suppress(RefusedError):  # a shard may have no leader
         known = {each["id"]: each for each in moves(node) if each["id"] in numbers}
-    for number in reversed(numbers):  # else the end of one would give the next one its turn
+    for number in reversed(numbers):  # newest first, or each cancellation would start the next queued migration
         try:
             node("REDRAFT", "CANCEL", str(number))
         except RefusedError as error:
@@ -85,7 +83,7 @@ def cancel(node: Asked, numbers: Collection[int] | None) -> list[dict[str, Any]]
                 raise
     known |= {each["id"]: each for each in wait(node, numbers)}
     over = _as_ended(node, [known[number] for number in sorted(known)])
-    lines = [f"move {number} is over, and nobody knows how" for number in numbers if number not in known]
+    lines = [f"move {number} has ended with an unknown outcome" for number in numbers if number not in known]
     is_late = any(each["state"] == "done" for each in over)
     if is_late or lines:
         text = "\n".join(f"redraft: {line}" for line in (*map(cancel_in_words, over), *lines))
@@ -94,8 +92,8 @@ def cancel(node: Asked, numbers: Collection[int] | None) -> list[dict[str, Any]]
 
 
 def _as_ended(node: Asked, over: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Moves that are over, each with its outcome. The cluster remembers only the last few, so the end of one among
-    dozens may not have been seen: then the owner of its slots tells. Raises UserError."""
+    """Fill in the outcomes of finished migrations. The cluster keeps only a short history, so polling can miss an
+    outcome; it is then inferred from slot ownership. Raises UserError."""
     shards = maps(pairs(node("REDRAFT", "TABLE"))["shards"])
     owned = {each["id"]: bits_of(read_ranges(each["slots"])) for each in shards}
 
@@ -106,9 +104,9 @@ def _as_ended(node: Asked, over: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def cancel_in_words(each: dict[str, Any]) -> str:
-    """What became of a move that was to be cancelled."""
+    """Describe the outcome of a cancellation."""
     if each["state"] == "cancelled":
-        return f"move {each['id']} was cancelled: the slots {each['slots']} are where they were"
+        return f"move {each['id']} was cancelled: the slots {each['slots']} were not migrated"
     return f"it is too late for move {each['id']}: shard {each['to']} has the slots {each['slots']}"
 
 
@@ -121,8 +119,7 @@ def all_done(over: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def wait(node: Asked, numbers: Collection[int]) -> list[dict[str, Any]]:
-    """Wait until moves are over, and show meanwhile how far they are; return each with its outcome. Raises
-    UserError."""
+    """Wait for migrations to finish, showing their progress, and return their outcomes. Raises UserError."""
     line = ProgressLine()
     known: dict[int, dict[str, Any]] = {}
     try:
@@ -143,12 +140,14 @@ def wait(node: Asked, numbers: Collection[int]) -> list[dict[str, Any]]:
     except KeyboardInterrupt:
         line.clear()
         if going := {*numbers} - {number for number, each in known.items() if each["state"] in OVER}:
-            print(f"redraft: {_named(going)} on; redraft cancel MOVE... or --all ends moves", file=sys.stderr)
+            print(
+                f"redraft: {_named(going)} still running; cancel with redraft cancel MOVE... or --all", file=sys.stderr
+            )
         raise
     except UserError as error:
         if error.exit_code != NO_ANSWER:
             raise
-        raise UserError(f"{error}; {_named(numbers)} on: redraft moves tells how far", exit_code=NO_ANSWER) from error
+        raise UserError(f"{error}; {_named(numbers)} still running; see redraft moves", exit_code=NO_ANSWER) from error
     finally:
         line.clear()
     over = [known[number] for number in sorted(known)]
@@ -156,13 +155,13 @@ def wait(node: Asked, numbers: Collection[int]) -> list[dict[str, Any]]:
 
 
 def _named(numbers: Collection[int]) -> str:
-    """Name moves as the subject of a sentence."""
+    """The start of a sentence about migrations: "move 7 is" or "moves 7-9 are"."""
     listed = ", ".join(str(first) if first == last else f"{first}-{last}" for first, last in ranges_of(numbers))
-    return f"move {listed} goes" if len(numbers) == 1 else f"moves {listed} go"
+    return f"move {listed} is" if len(numbers) == 1 else f"moves {listed} are"
 
 
 def in_a_line(each: dict[str, Any]) -> str:
-    """How far a move is, for people."""
+    """Format a migration's progress as one line."""
     left = seconds_left(each)
     time_left = "" if left is None else f", about {left:.0f} s left"
     if each["state"] == "is stuck":
@@ -173,26 +172,26 @@ def in_a_line(each: dict[str, Any]) -> str:
 
 
 def ended_in_words(each: dict[str, Any]) -> str:
-    """What a move that is done has moved."""
+    """Summarize a completed migration."""
     figures = f"{each['keys']} keys, {size(each['bytes'])} in {each['milliseconds'] / 1000:.1f} s"
-    pause = f"commands for them waited {each['pause-us'] / 1000:.1f} ms"
+    pause = f"commands paused for {each['pause-us'] / 1000:.1f} ms"
     return f"slots {each['slots']}: from shard {each['from']} to {each['to']}, {figures}; {pause}"
 
 
 def seconds_left(each: dict[str, Any]) -> float | None:
-    """How long a move will take, if it goes on as it did; None where that is not known."""
+    """A migration's estimated remaining time at its average rate; None if unknown."""
     if each["state"] != "copies" or not each["percent"]:
         return None
     return float(each["milliseconds"] / 1000 * (100 - each["percent"]) / each["percent"])
 
 
 def rate(each: dict[str, Any]) -> str:
-    """Bytes a second."""
+    """Format a migration's average transfer rate."""
     return f"{size(each['bytes'] * 1000 // max(1, each['milliseconds']))}/s"
 
 
 def size(count: int) -> str:
-    """Bytes for people.
+    """Format a byte count in decimal units.
 
     >>> size(999), size(2_340_000)
     ('999 B', '2.3 MB')
@@ -204,7 +203,7 @@ def size(count: int) -> str:
 
 
 def for_people(found: list[dict[str, Any]], *, with_bars: bool = False) -> list[dict[str, Any]]:
-    """Moves as rows of a table. The gap is how many keys have changed since they were copied."""
+    """Format migrations as table rows. "gap" is the number of keys modified since they were copied."""
     return [
         {
             **{name: each[name] for name in ("id", "slots", "from", "to", "state")},
@@ -226,8 +225,8 @@ def for_people(found: list[dict[str, Any]], *, with_bars: bool = False) -> list[
 
 
 def plan_slots(node: Asked, by: str, reach: Reach) -> list[SlotPlan]:
-    """What is to be moved so that all shards have about as much of one of `MEASURES`. What is on its way already counts
-    as if it were there. Raises UserError."""
+    """Plan the migrations that balance the shards by one of `MEASURES`. Active migrations count as complete. Raises
+    UserError."""
     table = pairs(node("REDRAFT", "TABLE"))
     owned = {GroupId(each["id"]): read_ranges(each["slots"]) for each in maps(table["shards"])}
     for each in moves(node) if table["moves"] else ():
@@ -235,7 +234,7 @@ def plan_slots(node: Asked, by: str, reach: Reach) -> list[SlotPlan]:
             moved = in_ranges(read_ranges([each["slots"].encode()]))
             owned[each["from"]] = ranges_of(in_ranges(owned.get(each["from"], ())) - moved)
             owned[each["to"]] = ranges_of(in_ranges(owned.get(each["to"], ())) | moved)
-    owned = {group: slots for group, slots in owned.items() if slots}  # a shard that is merged into another has none
+    owned = {group: slots for group, slots in owned.items() if slots}  # a merged shard owns no slots
     if len(owned) == 1:
         return []
     if by == "slots":
@@ -249,17 +248,19 @@ def plan_slots(node: Asked, by: str, reach: Reach) -> list[SlotPlan]:
 
 
 def read_ranges(words: list[bytes]) -> SlotRanges:
-    """Slots as nodes write them: `0-4095`, `7,9-11`."""
+    """Parse slot ranges from a node's reply, such as `0-4095` or `7,9-11`."""
     parts = [part.partition(b"-") for word in words for part in word.split(b",") if part]
     return ranges_of(slot for first, _, last in parts for slot in range(int(first), int(last or first) + 1))
 
 
 def rebalance_slots(node: Asked, by: str, reach: Reach, *, dry_run: bool) -> list[dict[str, Any]]:
-    """Move slots until all shards have about as much of one of `MEASURES`. The planned steps are printed first, and
-    returned. Moves that are under way are waited for first: they may be those of a rebalance that was interrupted, and
-    their slots cannot go elsewhere before they have arrived. Raises UserError."""
+    """Migrate slots to balance the shards by one of `MEASURES`. The plan is printed first, and returned.
+
+    Waits for active migrations before planning: they may belong to an interrupted rebalance, and their slots cannot
+    migrate again until they finish. Raises UserError.
+    """
     if not dry_run and (under_way := pairs(node("REDRAFT", "TABLE"))["moves"]):
-        print(f"{_named(under_way)} on: the slots are evened out after that", file=sys.stderr)
+        print(f"{_named(under_way)} still running; waiting before rebalancing slots", file=sys.stderr)
         wait(node, under_way)
     steps: list[dict[str, Any]] = [
         {"slots": slots_in_words(step.slots), "from": step.source, "to": step.to, "keys": step.keys}
@@ -277,5 +278,5 @@ def rebalance_slots(node: Asked, by: str, reach: Reach, *, dry_run: bool) -> lis
 
 
 def step_in_words(step: dict[str, Any]) -> str:
-    """Describe one step of `rebalance_slots` for people."""
+    """Format one step of the plan of `rebalance_slots`."""
     return f"slots {step['slots']}: from shard {step['from']} to {step['to']}, {step['keys']} keys"

@@ -1,6 +1,6 @@
-"""`redraft top`: a cluster as it is now, again and again: its nodes, what they do, and who leads which shards.
+"""`redraft top`: a live view of a cluster's nodes, load and shard leadership.
 
-If the output is no terminal, it is printed once. Exit status: as that of `redraft health`.
+If the output is not a terminal, one sample is printed. Exit status: as for `redraft health`.
 """
 
 from __future__ import annotations
@@ -26,13 +26,15 @@ CLEAR = "\x1b[H\x1b[J"
 
 
 def run(words: list[str]) -> int:
-    """Run `redraft top`; the exit status. Raises UserError."""
+    """Run `redraft top` and return the exit status. Raises UserError."""
     parser = Parser(
         prog="redraft top",
-        description="A cluster as it is now: nodes, shards, commands a second. Ctrl-C ends it.",
+        description="Show a live view of nodes, shard leadership and throughput. Press Ctrl-C to exit.",
         examples=("redraft top -a localhost:7001",),
     )
-    parser.add_argument("--every", type=duration, metavar="SECONDS", help=f"(default {INTERVAL_SECONDS})")
+    parser.add_argument(
+        "--every", type=duration, metavar="SECONDS", help=f"the refresh interval (default: {INTERVAL_SECONDS})"
+    )
     add_node_options(parser)
     options = parser.parse_args(words)
     if options.every and not sys.stdout.isatty():
@@ -48,7 +50,7 @@ def run(words: list[str]) -> int:
 
 
 def _look(reach: Reacher) -> tuple[Survey, list[str]]:
-    """A cluster at one moment, and how it is shown. Raises UserError."""
+    """Sample the cluster, and return its health and the lines to display. Raises UserError."""
     with reach() as node:
         found = survey(node, reach)
         shards = read_shards(node) or [{"leader-id": found.here["leader-id"]}]
@@ -73,7 +75,7 @@ def _look(reach: Reacher) -> tuple[Survey, list[str]]:
 
 
 def _info(reach: Reacher, address: str) -> dict[str, str]:
-    """What a node's INFO says; nothing if it does not answer."""
+    """A node's INFO fields; empty if it is unreachable."""
     try:
         with reach(address) as node:
             lines = node("INFO", "clients", "memory", "stats").decode().splitlines()

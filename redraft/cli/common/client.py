@@ -1,7 +1,6 @@
-"""Nodes as the command line talks to them: one command, one reply.
+"""The blocking client that the subcommands use, and its connection options.
 
-Given the addresses of several nodes, the client uses the first that answers, and names the dead ones before it on
-standard error.
+Given several addresses, the client uses the first reachable node and reports the skipped ones on standard error.
 """
 
 from __future__ import annotations
@@ -24,27 +23,26 @@ from redraft.shard.entry import pack
 
 TIMEOUT_SECONDS = 30.0
 LOOK_SECONDS = 2.0
-"""How long to wait for a node that may be dead, if there are others to ask."""
+"""The timeout for a node that may be down, if there are others to try."""
 MEANWHILE_SECONDS = 0.2
 """The interval at which `meanwhile` is called while a reply is awaited."""
 MOST_LOST = 3
-"""When this many nodes were lost during one command, it is sent to no other: the command may be the cause."""
+"""Stop retrying a command after this many nodes have failed during it: the command may be the cause."""
 PASSWORD_VARIABLE = "REDISCLI_AUTH"
 """The same variable as redis-cli's. Other users of the machine can see arguments, but not the environment."""
 PASSWORD_HINT = f"unlike in redis-cli, -a names a node; for a password, set {PASSWORD_VARIABLE} or use --password"
 
 
 NO_ANSWER = 3
-"""The exit status where no node answers."""
+"""The exit status if no node is reachable."""
 
 
 class RefusedError(UserError):
-    """The node has answered with an error."""
+    """The node sent an error reply."""
 
 
 class MismatchError(UserError):
-    """Something is there, but no talk with it is possible: a certificate is refused, or it speaks another protocol. To
-    wait does not help."""
+    """The peer is reachable, but a certificate was rejected or it uses another protocol. Retrying does not help."""
 
 
 class UnresolvedError(UserError):
@@ -72,23 +70,23 @@ def _no_answer(text: str, cause: Exception) -> UserError:
 
 
 class Encryption(Protocol):
-    """How to speak TLS."""
+    """A source of client TLS contexts."""
 
     def context(self) -> ssl.SSLContext:
-        """Raises UserError."""
+        """Build the TLS context. Raises UserError."""
 
 
 class Tls(NamedTuple):
     """TLS settings as paths of PEM files; an empty path means none."""
 
     ca: str = ""
-    """The CAs to trust. The host name in the node's certificate is not checked then, as in redis-cli. If this is empty,
-    the system's CAs are trusted and the name is checked, since they sign for strangers, too."""
+    """The CAs to trust; as in redis-cli, the host name is then not verified. If empty, the system's CAs are trusted and
+    the host name is verified, since public CAs issue certificates to anyone."""
     certificate: str = ""
     key: str = ""
 
     def context(self) -> ssl.SSLContext:
-        """Raises UserError."""
+        """Build the TLS context. Raises UserError."""
         try:
             context = context_for(self.ca or None)
             context.check_hostname = not self.ca
@@ -103,10 +101,11 @@ class Tls(NamedTuple):
 
 
 def context_for(ca: str | os.PathLike[str] | None) -> ssl.SSLContext:
-    """A client's TLS context that trusts the CAs in the file `ca`, or those of the system if it is None.
+    """A client TLS context that trusts the CAs in the file `ca`, or the system's if it is None.
 
-    From 3.13 on Python checks more than OpenSSL does by itself. It refuses what `openssl req -x509` makes, which
-    Redis's clients take, and the CAs of many a Kubernetes. Raises OSError."""
+    Strict X.509 checking, the default since Python 3.13, is disabled: it rejects certificates from `openssl req -x509`,
+    which Redis clients accept, and many Kubernetes CAs. Raises OSError.
+    """
     context = ssl.create_default_context(cafile=ca)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context
@@ -129,7 +128,7 @@ class NodeClient:
         except ValueError as error:
             raise UserError(f"redraft: {error}", exit_code=2) from None
         self.address = address
-        """Where the node was reached."""
+        """The address that this client connected to."""
         self._reader = ReplyReader()
         context = None if tls is None else tls.context()
         self._is_encrypted, self._is_answered = context is not None, False
@@ -151,7 +150,7 @@ class NodeClient:
                     raise
 
     def __call__(self, *words: str | bytes, meanwhile: Callable[[], None] | None = None) -> Any:
-        """Send a command and read its reply; call `meanwhile` now and then until it comes. Raises RefusedError,
+        """Send a command and return its reply, calling `meanwhile` periodically while waiting. Raises RefusedError,
         UserError."""
         self.send(
             pack(tuple(word if isinstance(word, bytes) else word.encode(errors="surrogateescape") for word in words))
@@ -171,12 +170,12 @@ class NodeClient:
             raise self._silent(error) from error
 
     def read(self) -> Any:
-        """The next reply; an error is one, too. Raises UserError."""
+        """Read the next reply. An error reply is returned, not raised. Raises UserError."""
         try:
             while (reply := self._reader.next()) is NOTHING:
                 data = self._socket.recv(1 << 16)
                 if not data:
-                    hint = "" if self._is_answered or self._is_encrypted else "; if that is a tls-port, say --tls"
+                    hint = "" if self._is_answered or self._is_encrypted else "; if that is a tls-port, use --tls"
                     raise UserError(f"redraft: {self.address} has closed the connection{hint}", exit_code=NO_ANSWER)
                 self._is_answered = True
                 self._reader.feed(data)
@@ -188,7 +187,7 @@ class NodeClient:
         return _no_answer(f"redraft: {self.address} does not answer: {error}", error)
 
     def wait(self, seconds: float) -> None:
-        """Wait so long for each reply from now on."""
+        """Set the timeout for subsequent replies."""
         self._socket.settimeout(seconds)
 
     def detach(self) -> socket.socket:
@@ -202,7 +201,7 @@ class NodeClient:
         self.close()
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self._socket.close()
 
 
@@ -213,7 +212,7 @@ class NodeAddresses(argparse.Action):
     def __call__(
         self, parser: argparse.ArgumentParser, options: argparse.Namespace, values: Any, flag: str | None = None
     ) -> None:
-        """Raises UserError."""
+        """Build the TLS context. Raises UserError."""
         try:
             self._store(options, [values] if isinstance(values, str) else values)
         except ValueError as error:
@@ -250,16 +249,16 @@ def add_node_options(parser: argparse.ArgumentParser) -> None:
 
 def add_access_options(parser: argparse._ActionsContainer) -> None:
     """Add the options for the password and for TLS."""
-    help_text = f"for AUTH; better in the environment, as {PASSWORD_VARIABLE}, or typed when asked"
+    help_text = f"the AUTH password; prefer setting {PASSWORD_VARIABLE} or typing it at the prompt"
     parser.add_argument("--password", default="", help=help_text)
-    parser.add_argument("--tls", action="store_true", help="the address is that of a tls-port")
-    parser.add_argument("--cacert", default="", metavar="FILE", help="CAs to believe; those of the system by default")
-    parser.add_argument("--cert", default="", metavar="FILE", help="a certificate to show")
-    parser.add_argument("--key", default="", metavar="FILE", help="its private key")
+    parser.add_argument("--tls", action="store_true", help="connect with TLS")
+    parser.add_argument("--cacert", default="", metavar="FILE", help="trusted CA certificates (default: the system's)")
+    parser.add_argument("--cert", default="", metavar="FILE", help="the client certificate")
+    parser.add_argument("--key", default="", metavar="FILE", help="the client certificate's private key")
 
 
 def tls_of(parser: argparse.ArgumentParser, options: argparse.Namespace) -> Tls | None:
-    """How to speak TLS, as the command line says; None where it is not spoken."""
+    """The TLS settings from the command line; None for plaintext."""
     if options.tls:
         if options.key and not options.cert:
             parser.error("--key needs --cert")
@@ -274,9 +273,11 @@ def _listed(addresses: str) -> list[str]:
 
 
 def reach(addresses: str, password: str, tls: Encryption | None, told: set[str] | None = None) -> NodeClient:
-    """A connection to the first node that answers of `HOST[:PORT],HOST[:PORT] …`; those before it are named on standard
-    error, unless the same message is in `told` already. An empty password is taken from the environment, or asked for
-    at the terminal if the node wants one. Raises UserError."""
+    """Connect to the first reachable node in a comma-separated list of `HOST[:PORT]`.
+
+    Skipped nodes are reported on standard error, unless the message is already in `told`. If `password` is empty, it is
+    read from the environment, or prompted for if the node requires one. Raises UserError.
+    """
     each = _listed(addresses)
     password = password or os.environ.get(PASSWORD_VARIABLE, "")
     dead = []
@@ -307,8 +308,8 @@ def reach(addresses: str, password: str, tls: Encryption | None, told: set[str] 
 
 
 class Reacher:
-    """Makes connections to the nodes that the user has named. It asks for the password once, and reports each dead node
-    once. When none of the named nodes answers, it tries the other nodes of their cluster."""
+    """Opens connections to the nodes given by the user, falling back to the other members of their cluster. It prompts
+    for the password once, and reports each unreachable node once."""
 
     def __init__(self, addresses: str, password: str, tls: Encryption | None) -> None:
         self.addresses = addresses
@@ -316,10 +317,10 @@ class Reacher:
         self._tls = tls
         self._told: set[str] = set()
         self._others: list[str] = []
-        """All nodes of the cluster, as it was at the last connection."""
+        """The addresses of all members, as of the last connection."""
 
     def __call__(self, address: str = "") -> NodeClient:
-        """A connection to the node of an address, or to one of those named. Raises UserError."""
+        """Connect to `address`, or by default to any reachable node. Raises UserError."""
         named = _listed(self.addresses)
         others = [each for each in self._others if each not in named]
         with nullcontext() if address or self._others else hide_unresolved():
@@ -340,15 +341,15 @@ class Asked(Protocol):
 
 
 class AnyNode:
-    """A cluster, by whichever of its nodes answers; a context manager. Where a node is lost before it has answered, the
-    command is sent to the next one: so this is only for commands that do no harm when they are executed twice."""
+    """A cluster client with failover; a context manager. If a node fails before it replies, the command is retried on
+    another, so use this only for idempotent commands."""
 
     def __init__(self, reach: Reacher) -> None:
         """Connect. Raises UserError."""
         self._reach = reach
         self._node = reach()
         self.asked_again = False
-        """Whether a command was sent again, after the loss of a node that may have executed it."""
+        """Whether a command was retried after the failure of a node that may have executed it."""
 
     def __call__(self, *words: str | bytes, meanwhile: Callable[[], None] | None = None) -> Any:
         """Send a command to any node that answers, and return the reply. Raises RefusedError, UserError."""
@@ -360,7 +361,7 @@ class AnyNode:
                 lost += 1
                 if error.exit_code != NO_ANSWER or lost == MOST_LOST:
                     raise
-                print(f"{error}: another node is asked", file=sys.stderr)
+                print(f"{error}; retrying on another node", file=sys.stderr)
             self.asked_again = True
             self._node.close()
             self._node = self._reach()
@@ -373,14 +374,13 @@ class AnyNode:
 
 
 def _greet(node: NodeClient) -> None:
-    """Check that a node answers, log in if it wants a password, and ask it to proxy commands instead of redirecting
-    them."""
+    """Ping the node, authenticate if required, and ask it to proxy commands instead of redirecting them."""
     try:
         node("PING")
     except RefusedError as error:
-        if "NOAUTH" in str(error):  # else it is there, and says why it does not serve
+        if "NOAUTH" in str(error):  # any other error reply still shows that the node is up
             _give_password(node, error)
-    with suppress(RefusedError):  # by a Redis, or an older version
+    with suppress(RefusedError):  # unsupported by Redis and older releases
         node("CLIENT", "REDIRECT", "PROXY")
 
 
@@ -390,16 +390,16 @@ def _give_password(node: NodeClient, error: RefusedError) -> None:
     except EOFError:
         node.password = ""
     if not node.password:
-        raise RefusedError(f"{error} Set {PASSWORD_VARIABLE}, or say --password", exit_code=4) from error
+        raise RefusedError(f"{error} Set {PASSWORD_VARIABLE}, or use --password", exit_code=4) from error
     node("AUTH", node.password)
 
 
 def pairs(flat: list[Any]) -> dict[str, Any]:
-    """A map as RESP2 sends it."""
+    """Convert a flat RESP2 map to a dict, decoding its strings."""
     values = [value.decode() if isinstance(value, bytes) else value for value in flat[1::2]]
     return dict(zip([key.decode() for key in flat[::2]], values, strict=True))
 
 
 def maps(flat: list[Any]) -> list[dict[str, Any]]:
-    """Several maps."""
+    """Convert an array of flat RESP2 maps to dicts."""
     return [pairs(each) for each in flat]

@@ -1,9 +1,9 @@
-"""All nodes of a cluster asked how they are, and what is wrong with them, for `redraft status` and `redraft health`.
+"""The cluster health check behind `redraft status` and `redraft health`.
 
-Each node is asked itself, since only it knows how far it is, and whether it leads: one that has just started has heard
-of no leader yet, however well its cluster is. The leader reports whom it reaches and how far each follower is; while
-nobody leads, the node that was asked first does. With several shards that is the leader of the config group, of which
-every node is a member; how far a node is behind the leaders of its shards is seen by comparing what they say.
+Every node is queried directly, since only it knows its own progress and whether it is the leader; a node that has just
+started knows no leader even in a healthy cluster. Reachability and follower progress come from the leader, or from the
+first queried node if there is none. With several shards, that is the leader of the metadata group, which includes every
+node, and a node's lag is computed by comparing its indexes with those of the shard leaders.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from redraft.errors import UserError
 from redraft.node.status.readiness import BEHIND_ENTRIES, FREE_PERCENT
 
 CLOCK_MS = 1000
-"""A clock that is further off keeps its node from leading."""
+"""A larger clock offset prevents a node from being leader."""
 MOST_ASKED_AT_ONCE = 16
 
 WELL, DEGRADED, NO_LEADER = "well", "degraded", "no leader"
@@ -27,28 +27,28 @@ STATUSES = {WELL: 0, DEGRADED: 1, NO_LEADER: 2}
 """Exit statuses of `redraft health`."""
 
 NO_MAJORITY = "no majority"
-REFUSES = "refuses to tell how it is"
-THOUGH_THERE = "though a majority answers: an election is under way, or the nodes do not reach each other"
+REFUSES = "rejected the status query"
+THOUGH_THERE = "although a majority is reachable: an election is in progress, or the nodes cannot reach each other"
 
 
 class Survey(NamedTuple):
-    """A cluster at one moment."""
+    """The result of one health check."""
 
     here: Row
-    """What the node has answered that was asked first."""
+    """The REDRAFT STATUS reply of the first queried node."""
     nodes: list[Row]
     """A row for each member, as `redraft status` shows it."""
     state: str
     """WELL, DEGRADED or NO_LEADER."""
     wrong: list[str]
-    """What is wrong, in sentences."""
+    """A description of each problem."""
     is_of_one: bool = False
-    """Whether the survey covers only the node that was asked."""
+    """Whether only the queried node was checked."""
     warnings: Sequence[str] = ()
     """What needs attention but does not degrade the cluster."""
 
     def in_a_line(self) -> str:
-        """A one-line summary for people."""
+        """A one-line summary, including warnings."""
         return "; warning: ".join([self._summary(), *self.warnings])
 
     def _summary(self) -> str:
@@ -58,7 +58,9 @@ class Survey(NamedTuple):
             return f"{self.state}: node {self.nodes[0]['id']} answers"
         leader = next(row["id"] for row in self.nodes if row["role"] == "leader")
         count = len(self.nodes)
-        return f"{self.state}: node {leader} leads, " + (f"all {count} nodes answer" if count > 1 else "it is alone")
+        return f"{self.state}: node {leader} leads, " + (
+            f"all {count} nodes answer" if count > 1 else ("single-node cluster")
+        )
 
 
 Ask = Callable[[str], NodeClient]
@@ -66,42 +68,41 @@ Ask = Callable[[str], NodeClient]
 
 
 def members(node: NodeClient, ask: Ask) -> tuple[list[Row], bool]:
-    """The members of a cluster, and whether it is their leader who says so; else it is what this node knows of them."""
+    """The cluster's members, and whether the list is the leader's view rather than this node's."""
     here = pairs(node("REDRAFT", "STATUS"))
     known = read_view(node, here)
     return _told_by_leader(known, _look_at_all(here, known, ask))
 
 
 class _Look(NamedTuple):
-    """What one node has answered."""
+    """The replies collected from one node."""
 
     own: Row
-    """Its answer to REDRAFT STATUS; empty if it gave none."""
+    """The node's REDRAFT STATUS reply; empty if the query failed."""
     silence: str = ""
-    """Why the node does not answer."""
+    """Why the query failed."""
     shards: Sequence[Row] = ()
-    """The shards as it knows them, where there are several."""
+    """The node's view of the shards, if there are several."""
     view: Sequence[Row] = ()
-    """The members as it knows them."""
+    """The node's view of the members."""
 
     def is_leader(self) -> bool:
-        """Whether it leads the group of which all nodes are members."""
+        """Whether the node leads the Raft group that includes all nodes."""
         return any(member["role"] == "leader" and member["id"] == self.own["node-id"] for member in self.view)
 
     def leads(self) -> set[int]:
-        """The shards that it leads. (A node without a replica of a shard may not have heard that its leader is
-        gone.)"""
+        """The shards that the node itself leads. Its view of other leaders may be stale if it holds no replica."""
         return {shard["id"] for shard in self.shards if shard["leader-id"] == self.own["node-id"]}
 
 
 def survey(node: NodeClient, ask: Ask) -> Survey:
-    """Ask all members."""
+    """Query all members and assess the cluster's health."""
     here = pairs(node("REDRAFT", "STATUS"))
     shards = read_shards(node)
     known = read_view(node, here)
     looks = _look_at_all(here, known, ask, shards)
     told, has_leader = _told_by_leader(known, looks)
-    if [member["id"] for member in told] != [member["id"] for member in known]:  # the node is behind
+    if [member["id"] for member in told] != [member["id"] for member in known]:  # the node's view is stale
         looks = _look_at_all(here, told, ask, shards)
     lags = _lags(looks)
     known = [{**member, "lag": lags.get(member["id"], member["lag"])} for member in told]
@@ -109,12 +110,12 @@ def survey(node: NodeClient, ask: Ask) -> Survey:
     for member, (own, silence, *_) in zip(known, looks, strict=True):
         another = _is_another(own, member["id"], here["cluster-id"])
         if another:
-            own, silence = {}, f"is not there: what answers is {another}"
+            own, silence = {}, f"is missing: the process at that address is {another}"
         rows.append(_row(member, own, another))
         wrong += _wrong(member, own, silence, has_leader=has_leader)
     archivers = {each.own.get("archive-status", "off") for each in looks}
     if has_leader and "standby" in archivers and archivers <= {"standby", "off"}:
-        wrong.append("the log is not archived: who leads the config group has no archive-log; set it on all nodes")
+        wrong.append("the log is not archived: the metadata leader has no archive-log; set it on all nodes")
     leaderless = _leaderless(shards, looks, rows) if len(shards) > 1 else []
     if not (has_leader or leaderless):
         leaderless = [_why_nobody_leads(rows, looks)]
@@ -131,8 +132,8 @@ def _warnings(statuses: list[Row]) -> list[str]:
 
 
 def _look_at_all(here: Row, known: list[Row], ask: Ask, shards: Sequence[Row] = ()) -> list[_Look]:
-    """Look at all members, of which one has answered already. Others are asked for their shards, too, if it has told of
-    several."""
+    """Query the other members in parallel; `here` is the first node's status. If there are several `shards`, also fetch
+    each member's view of them."""
 
     def look(member: Row) -> _Look:
         if member["id"] == here["node-id"]:
@@ -154,9 +155,8 @@ def _look_at_all(here: Row, known: list[Row], ask: Ask, shards: Sequence[Row] = 
 
 
 def _told_by_leader(known: list[Row], looks: list[_Look]) -> tuple[list[Row], bool]:
-    """The members as their leader tells them, and whether there is one; else as they are `known`. If two nodes claim to
-    lead, the one counts that reaches more members: the other one was cut off, and does not know yet that it leads no
-    more."""
+    """The leader's view of the members (`known` if there is no leader), and whether there is a leader. If two nodes
+    claim leadership, the one that reaches more members wins: the other is a partitioned, stale leader."""
     views = [[*look.view] for look in looks if look.is_leader()]
     return max(views, key=lambda view: sum(member["reachable"] or 0 for member in view), default=known), bool(views)
 
@@ -176,8 +176,7 @@ def _lags(looks: list[_Look]) -> dict[int, int]:
 
 
 def survey_here(node: NodeClient) -> Survey:
-    """Survey one node alone. It counts as well even if other nodes or a leader are missing, and it is asked nothing
-    that it would have to pass on."""
+    """Check a single node, using no command that it would forward. It can be healthy without its peers or a leader."""
     here = pairs(node("REDRAFT", "STATUS"))
     member = next((each for each in read_view(node, here) if each["id"] == here["node-id"]), None)
     if member is None:
@@ -199,22 +198,23 @@ def _row(member: Row, own: Row, another: str) -> Row:
 
 
 def _is_another(own: Row, node: int, cluster_id: str) -> str:
-    """What answers at a node's address, if that is not the node: two clusters may share an address by mistake."""
+    """Describe the process at a member's address if it is not that member, as when two clusters share an address by
+    mistake; otherwise return an empty string."""
     if own and own["cluster-id"] != cluster_id:
         return "of another cluster"
     return f"node {own['node-id']}" if own and own["node-id"] != node else ""
 
 
 def _wrong(member: Row, own: Row, silence: str, *, has_leader: bool) -> list[str]:
-    """What is wrong with one node."""
+    """Describe the problems of one node."""
     name = f"node {member['id']} at {member['address']}"
     if silence:
         return [f"{name} {silence}"]
     found = []
     if has_leader and member["reachable"] == 0:
-        found.append(f"{name} answers, but its leader does not hear it")
+        found.append(f"{name} is up, but its leader cannot reach it")
     if own.get("forgotten") or member.get("forgetful"):
-        found.append(f"{name} has forgotten something ({own.get('forgotten') or 'it is catching up'})")
+        found.append(f"{name} has lost Raft state ({own.get('forgotten') or 'it is catching up'})")
     elif member["snapshot"]:
         found.append(f"{name} is behind: it is being sent a snapshot ({member['snapshot']} bytes)")
     elif (member["lag"] or 0) > BEHIND_ENTRIES:
@@ -226,28 +226,28 @@ def _wrong(member: Row, own: Row, silence: str, *, has_leader: bool) -> list[str
     if corrupt := own.get("corrupt"):
         found.append(f"{name} has unrepaired corruption in {corrupt}: do not restart it, and see its log")
     if (free := own.get("disk-free-percent", 100)) < FREE_PERCENT:
-        found.append(f"the disk of {name} is nearly full: {free} % are free")
+        found.append(f"the disk of {name} is nearly full: {free} % free")
     if trouble := own.get("archive-trouble"):
         found.append(f"{name} cannot archive the log: {trouble}")
     return found
 
 
 def _leaderless(shards: list[Row], looks: list[_Look], rows: list[Row]) -> list[str]:
-    """Which of several shards nobody leads, and why; `shards` is the answer of the node that was asked first."""
+    """Describe the shards that have no leader, and why. `shards` is the first queried node's view."""
     there = {row["id"]: look for look, row in zip(looks, rows, strict=True) if row["answers"]}
     untold = {row["id"] for look, row in zip(looks, rows, strict=True) if look.silence.startswith(REFUSES)}
     led = {shard["id"] for shard in shards if shard["leader-id"] in untold}
     replicas: dict[int, list[int]] = {shard["id"]: [] for shard in shards}
     for look in there.values():
         led |= look.leads()
-        # Only who holds a shard knows who else does.
+        # Only a replica knows the shard's current replica set.
         replicas |= {shard["id"]: shard["replicas"] for shard in look.shards if shard["applied-index"] is not None}
     lost, has_majority = list[int](), list[int]()
     for shard, nodes in replicas.items():
         if shard not in led:
             (has_majority if 2 * len((there.keys() | untold) & {*nodes}) > len(nodes) else lost).append(shard)
     return [
-        f"nobody leads shard{'s' if len(each) > 1 else ''} {shown(each)}{why}"
+        f"no node leads shard{'s' if len(each) > 1 else ''} {shown(each)}{why}"
         for each, why in ((lost, f": {NO_MAJORITY} of its nodes answers"), (has_majority, f", {THOUGH_THERE}"))
         if each
     ]
@@ -257,7 +257,7 @@ def _why_nobody_leads(rows: list[Row], looks: list[_Look]) -> str:
     voters = [row for row in rows if row["role"] != "learner"]
     there = sum(row["answers"] for row in voters)
     if 2 * there > len(voters):
-        return f"nobody leads, {THOUGH_THERE}"
+        return f"no node leads, {THOUGH_THERE}"
     if any(look.silence.startswith(REFUSES) for look in looks):
         return "no leader was found, but some running nodes refused the query"
     return f"there is {NO_MAJORITY}: {there} of {len(voters)} voters answer"

@@ -1,4 +1,4 @@
-"""What a pod asks Kubernetes before it stops: whether it goes for good, since its StatefulSet shall have fewer pods.
+"""Asks the Kubernetes API whether a terminating pod is being removed by a scale-down of its StatefulSet.
 
 The request uses the pod's service account, which must be allowed to `get` the StatefulSet.
 """
@@ -41,24 +41,26 @@ class StatefulSet(msgspec.Struct):
 
 
 def is_for_good(stateful_set: StatefulSet, pod: str) -> bool:
-    """Whether a pod that is to stop will not come back while others stay. Raises UserError.
+    """Whether a scale-down removes this pod permanently while other pods remain. Raises UserError.
 
     >>> three = StatefulSet(_Spec(replicas=3))
-    >>> is_for_good(three, "db-3"), is_for_good(three, "db-2"), is_for_good(StatefulSet(_Spec(replicas=0)), "db-2")
-    (True, False, False)
+    >>> is_for_good(three, "db-3"), is_for_good(three, "db-2")
+    (True, False)
+    >>> is_for_good(StatefulSet(_Spec(replicas=0)), "db-2")
+    False
     """
     number = pod.rpartition("-")[2]
     if not number.isdecimal():
-        raise UserError(f"redraft: {pod} is no pod of a StatefulSet")
+        raise UserError(f"redraft: {pod} is not a StatefulSet pod")
     spec = stateful_set.spec
     return not stateful_set.metadata.deletion and 0 < spec.replicas <= int(number) - spec.ordinals.start
 
 
 def ask(name: str) -> StatefulSet:
-    """The StatefulSet `name` as it shall be now. Raises UserError."""
+    """Fetch the desired state of the StatefulSet `name`. Raises UserError."""
     host, port = (os.environ.get(f"KUBERNETES_SERVICE_{part}", "") for part in ("HOST", "PORT"))
     if not host:
-        raise UserError("redraft: this is no pod of Kubernetes")
+        raise UserError("redraft: not running in a Kubernetes pod")
     try:
         namespace, token = ((ACCOUNT / each).read_text().strip() for each in ("namespace", "token"))
         address = f"https://{f'[{host}]' if ':' in host else host}:{port}"
@@ -70,6 +72,6 @@ def ask(name: str) -> StatefulSet:
         with urlopen(request, timeout=PATIENCE_SECONDS, context=context) as reply:
             return msgspec.json.decode(reply.read(), type=StatefulSet)
     except HTTPError as error:
-        raise UserError(f"redraft: Kubernetes does not tell of the StatefulSet {name}: {error}") from error
+        raise UserError(f"redraft: Kubernetes rejected the request for StatefulSet {name}: {error}") from error
     except (OSError, msgspec.MsgspecError) as error:
-        raise UserError(f"redraft: Kubernetes was asked of the StatefulSet {name}: {reason_of(error)}") from error
+        raise UserError(f"redraft: cannot fetch StatefulSet {name} from Kubernetes: {reason_of(error)}") from error

@@ -1,7 +1,7 @@
-"""What the commands share that look into a stopped node's directory: opening it, and how things are shown.
+"""Directory access and formatting for the subcommands that inspect a stopped node.
 
-Exit status of all of them: 0 everything was read; 1 it cannot be read, or part of it is damaged (what is whole is
-shown); 2 the command line is wrong; 3 a node is running there.
+Their exit status: 0 success; 1 the directory is unreadable or partly corrupt (intact data is still printed); 2 usage
+error; 3 a node is running in the directory.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ def refuse_unfinished(directory: StoppedDirectory) -> None:
 
 @contextmanager
 def opened(path: str) -> Iterator[StoppedDirectory]:
-    """A stopped node's directory. Raises UserError, StorageError."""
+    """Open a stopped node's directory. Raises UserError, StorageError."""
     refuse_parent_directory(Path(path))
     try:
         directory = StoppedDirectory(Path(path))
@@ -48,18 +48,18 @@ def opened(path: str) -> Iterator[StoppedDirectory]:
 
 
 def confirm(word: str, *, yes: bool) -> None:
-    """Have a person type a word, unless they have said yes already. Raises UserError."""
+    """Require the user to type `word`, unless `yes` is set. Raises UserError."""
     if yes:
         return
     if not sys.stdin.isatty():
-        raise UserError("redraft: nothing was changed: say --yes to do it", exit_code=2)
-    print(f'Type "{word}" to do it: ', end="", flush=True)
+        raise UserError("redraft: nothing was changed: use --yes to confirm", exit_code=2)
+    print(f'Type "{word}" to confirm: ', end="", flush=True)
     if sys.stdin.readline().strip() != word:
         raise UserError("redraft: nothing was changed", exit_code=2)
 
 
 def print_node(directory: StoppedDirectory, *, as_json: bool) -> None:
-    """Whose directory it is."""
+    """Print the node and cluster that a directory belongs to."""
     identity = directory.identity
     if as_json:
         print_json(
@@ -71,7 +71,7 @@ def print_node(directory: StoppedDirectory, *, as_json: bool) -> None:
 
 
 def print_json(**fields: Any) -> None:
-    """An object on a line of its own."""
+    """Print one JSON object on one line."""
     print(json.dumps(fields, ensure_ascii=False))
 
 
@@ -84,7 +84,7 @@ def json_bytes(data: bytes) -> str | dict[str, str]:
 
 
 def json_members(conf: ConfState) -> dict[str, list[int]]:
-    """A configuration in JSON."""
+    """A Raft configuration as JSON fields."""
     return {
         "voters": [*conf.voters],
         "outgoing": [*conf.outgoing],
@@ -99,7 +99,7 @@ def words(argv: list[bytes]) -> str:
 
 
 def moment(unix_ms: int) -> str:
-    """A time, UTC; of what lies beyond the calendar the number."""
+    """Format a Unix time in ms as ISO 8601 UTC, or as a number if it is out of range."""
     try:
         seconds = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(unix_ms // 1000))
     except (OverflowError, ValueError, OSError):
@@ -108,16 +108,16 @@ def moment(unix_ms: int) -> str:
 
 
 def members(conf: ConfState) -> str:
-    """A configuration in words."""
+    """Format a Raft configuration."""
     if not conf.members():
-        return "no members are named: the node is alone"
+        return "no members recorded (single node)"
     parts = [f"voters {_listed(conf.voters)}"]
     if conf.outgoing:
-        parts.append(f"of a joint configuration whose other half is {_listed(conf.outgoing)}")
+        parts.append(f"joint with outgoing voters {_listed(conf.outgoing)}")
     if conf.learners:
         parts.append(f"learners {_listed(conf.learners)}")
     if conf.learners_next:
-        parts.append(f"learners to be {_listed(conf.learners_next)}")
+        parts.append(f"pending learners {_listed(conf.learners_next)}")
     return ", ".join(parts)
 
 

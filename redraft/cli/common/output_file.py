@@ -20,7 +20,7 @@ def output_path(name: str) -> Path:
     path = Path(os.path.realpath(name))
     is_special = any(os.path.exists(each) and not os.path.isfile(each) for each in (name, path))
     if is_special or name.endswith("/") or os.path.isfile(path.parent):
-        raise UserError(f"redraft: {name} is no place for a file: name a regular file in an existing directory")
+        raise UserError(f"redraft: {name} is not a valid output path: name a regular file in an existing directory")
     return path
 
 

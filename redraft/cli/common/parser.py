@@ -1,4 +1,4 @@
-"""The argument parser of the sub-commands."""
+"""The argument parser of the subcommands."""
 
 from __future__ import annotations
 
@@ -20,5 +20,5 @@ class Parser(argparse.ArgumentParser):
         raise UserError(f"{self.format_usage()}{self.prog}: error: {message}", exit_code=2)
 
     def format_help(self) -> str:
-        """The help, with each example on a line of its own, to be copied."""
-        return "\n".join((super().format_help(), "for example:", *(f"  {each}" for each in self._examples), ""))
+        """The help text, followed by one unwrapped example per line."""
+        return "\n".join((super().format_help(), "examples:", *(f"  {each}" for each in self._examples), ""))

@@ -1,4 +1,4 @@
-"""A progress line that is overwritten in place on a terminal. Elsewhere a line can be printed now and then."""
+"""A progress line that is overwritten in place on a terminal, and optionally printed periodically elsewhere."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ import time
 
 BAR = 20
 PIPED_SECONDS = 10.0
-"""Between two lines that go to a file or another program."""
+"""The interval between progress lines if standard error is not a terminal."""
 
 
 def bar(percent: int) -> str:
-    """A bar.
+    """Draw a progress bar.
 
     >>> bar(50)
     '[##########..........]'
@@ -22,10 +22,10 @@ def bar(percent: int) -> str:
 
 
 class ProgressLine:
-    """The line, on standard error."""
+    """A progress line on standard error."""
 
     def __init__(self, *, tells_when_piped: bool = False) -> None:
-        """Where there is no terminal nothing is shown, unless `tells_when_piped`."""
+        """Progress is shown only on a terminal, unless `tells_when_piped` is set."""
         self._said = ""
         self._is_shown = False
         self._is_terminal = sys.stderr.isatty()
@@ -33,7 +33,7 @@ class ProgressLine:
         self._told_at = time.monotonic()
 
     def show(self, text: str) -> None:
-        """Show this in the place of what was shown before."""
+        """Replace the text of the progress line."""
         if self._is_terminal and text:
             columns = shutil.get_terminal_size().columns
             print(f"\r\x1b[K{text[: columns - 1]}", end="", file=sys.stderr, flush=True)
@@ -43,7 +43,7 @@ class ProgressLine:
             print(text, file=sys.stderr, flush=True)
 
     def say(self, sentence: str) -> None:
-        """Print a sentence on a line of its own, unless it repeats the last one."""
+        """Print a message on its own line, unless it repeats the previous one."""
         if sentence == self._said:
             return
         self._said = sentence

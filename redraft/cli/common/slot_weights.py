@@ -1,7 +1,7 @@
-"""What each slot weighs for `redraft rebalance`: its keys, their bytes, or the time that its commands take.
+"""Per-slot weights for `redraft rebalance`: key count, bytes or CPU time.
 
-The shards' leaders tell keys and bytes. Load is asked of every node, since followers execute reads too; and twice,
-since CLUSTER SLOT-STATS counts from when it was turned on, and only what clients ask for now matters.
+Shard leaders report keys and bytes. CPU time is collected from every node, since followers also execute reads. It is
+sampled twice, because CLUSTER SLOT-STATS is cumulative and only the current load matters.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ from redraft.errors import UserError
 from redraft.ids import SLOT_COUNT
 
 SLOTS_AT_ONCE = 512
-"""So many slots' keys are counted at a time: that takes a leader few milliseconds for each million of its keys."""
+"""Slots per request. One request costs a leader a few milliseconds per million keys that it holds."""
 LOAD_SECONDS = 10.0
-"""How long the load is watched."""
+"""The interval between the two load samples."""
 LEAST_LOAD_US = 20_000
-"""Less time than this, spent on all slots together, says nothing of where the load is."""
+"""The minimum total CPU time for a meaningful load measurement."""
 NEAR_LOAD = 0.1
-"""By this fraction a shard's load may miss its share: two measurements of the same load differ."""
+"""The tolerated relative deviation from an even load, which allows for measurement noise."""
 
 Reach = Callable[[str], AbstractContextManager[Asked]]
-"""Connects to the node of an address."""
+"""Connects to the node at an address."""
 
 
 def told_by_slot(node: Asked, command: str) -> dict[int, int]:
-    """What REDRAFT SLOT-KEYS or SLOT-BYTES says of all slots that have keys. Raises UserError."""
+    """The REDRAFT SLOT-KEYS or SLOT-BYTES value of every non-empty slot. Raises UserError."""
     found: dict[int, int] = {}
     for first in range(0, SLOT_COUNT, SLOTS_AT_ONCE):
         counts = iter(node("REDRAFT", command, str(first), str(first + SLOTS_AT_ONCE - 1)))
@@ -47,7 +47,9 @@ def load_by_slot(node: Asked, reach: Reach) -> Counter[int]:
         load += _spent_us(address, reach) - before[address]
     if load.total() < LEAST_LOAD_US:
         spent = f"{load.total() / 1000:.0f} ms in {LOAD_SECONDS:.0f} s"
-        raise UserError(f"redraft: commands took {spent}, too little to go by; say --by keys or bytes", exit_code=4)
+        raise UserError(
+            f"redraft: commands took {spent}, too little load to measure; use --by keys or bytes", exit_code=4
+        )
     return load
 
 
@@ -55,6 +57,6 @@ def _spent_us(address: str, reach: Reach) -> Counter[int]:
     with reach(address) as node:
         told = {slot: pairs(row) for slot, row in node("CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", str(SLOT_COUNT - 1))}
     if any("cpu-usec" not in row for row in told.values()):
-        advice = "say CONFIG SET cluster-slot-stats-enabled yes to every node"
-        raise UserError(f"redraft: {address} does not count the load of slots: {advice}", exit_code=4)
+        advice = "run CONFIG SET cluster-slot-stats-enabled yes on every node"
+        raise UserError(f"redraft: slot statistics are disabled at {address}; {advice}", exit_code=4)
     return Counter({slot: row["cpu-usec"] for slot, row in told.items()})

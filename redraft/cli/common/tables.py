@@ -1,4 +1,4 @@
-"""Rows as people read them."""
+"""Plain-text formatting of tables and their values."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any
 
 
 def shown(value: Any) -> str:
-    """A field for people.
+    """Format a table cell.
 
     >>> shown(None), shown(0), shown([1, 2])
     ('-', '0', '1 2')
@@ -17,7 +17,7 @@ def shown(value: Any) -> str:
 
 
 def lines_of(rows: list[dict[str, Any]]) -> list[str]:
-    """Rows with the same fields as lines, the names of the fields first.
+    """Format rows with identical keys as aligned lines under a header.
 
     >>> lines_of([{"id": 1, "role": "leader"}, {"id": 12, "role": None}])
     ['id  role', '1   leader', '12  -']

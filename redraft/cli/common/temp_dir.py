@@ -14,8 +14,8 @@ from redraft.errors import UserError, reason_of
 
 @contextmanager
 def scratch(name: str, where: str | None = None) -> Iterator[Path]:
-    """A directory that is gone afterwards. It may have become large, so SIGTERM, of which a process would die at once,
-    ends the command as Ctrl-C does. To be called by the main thread. Raises UserError."""
+    """Yield a temporary directory. It can grow large, so SIGTERM is treated as Ctrl-C to ensure that it is deleted.
+    Call this from the main thread. Raises UserError."""
     before = signal.signal(signal.SIGTERM, _interrupt)
     try:
         with _made(name, where) as directory:
@@ -32,6 +32,6 @@ def _made(name: str, where: str | None) -> TemporaryDirectory[str]:
 
 
 def _interrupt(_number: int, _frame: FrameType | None) -> None:
-    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # as a shell has it for what it runs with `&`
+    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # shells ignore SIGINT in background jobs
         signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.raise_signal(signal.SIGINT)

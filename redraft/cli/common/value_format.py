@@ -1,4 +1,4 @@
-"""A value's contents for people's eyes, and as JSON: what `redraft image dump --values` shows."""
+"""Formats values as text or JSON for `redraft image dump --values`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from redraft.values.stream_node import show_id
 
 
 def lines(content: Content) -> list[str]:
-    """One line an element, quoted as redis-cli quotes."""
+    """Format a value with one line per element, quoted as in redis-cli."""
     match content:
         case StringContent(data):
             return [quoted(data)]
@@ -44,7 +44,7 @@ def _lines_of_stream(stream: StreamContent) -> list[str]:
     for group in stream.groups:
         shown.append(f"group {quoted(group.name)}: delivered up to {_id(group.last_id)}")
         for consumer, seen_ms in group.seen_ms.items():
-            shown.append(f"  consumer {quoted(consumer)}, heard of last at {moment(seen_ms)}")
+            shown.append(f"  consumer {quoted(consumer)}, last seen at {moment(seen_ms)}")
         for each in group.pending:
             times = "once" if each.deliveries == 1 else f"{each.deliveries} times"
             shown.append(f"  pending {_id(each.number)} of {quoted(each.consumer)}, delivered {times}")
@@ -52,7 +52,7 @@ def _lines_of_stream(stream: StreamContent) -> list[str]:
 
 
 def as_json(content: Content) -> Any:
-    """Lists, pairs and objects; bytes as `offline.json_bytes` has them."""
+    """Convert a value to JSON types. Bytes are encoded by `offline.json_bytes`."""
     match content:
         case StringContent(data):
             return json_bytes(data)

@@ -23,7 +23,7 @@ def is_unsupported(error: UserError) -> bool:
 
 
 def read_table(node: Asked, version: int | None = None) -> Row:
-    """The config table, by default the newest that the node has. Raises UserError."""
+    """The cluster metadata, by default the newest version that the node has. Raises UserError."""
     table = pairs(node("REDRAFT", "TABLE", *([] if version is None else [str(version)])))
     table["nodes"] = maps(table["nodes"])
     table["shards"] = maps(table["shards"])

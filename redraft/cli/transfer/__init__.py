@@ -1,5 +1,6 @@
-"""Bringing data from a Redis, or to one: what `redraft import` and `redraft export` are made of.
+"""Data transfer from and to Redis, for `redraft import` and `redraft export`.
 
-Here live the connections that write (`lane.py`, `target.py`), how a key of a file becomes commands (`writing.py`), and
-what is told meanwhile and at the end. How Redis's files are made is known by `redraft.rdb`.
+`file_import` and `live` drive an import. Snapshots go through `loader`, `key_writer` and `pipeline`; AOF and replicated
+commands go through `change_applier` and `replay_pipeline`. `report` prints the result. The RDB format is in
+`redraft.rdb`.
 """

@@ -1,7 +1,7 @@
-"""Append-only files: the commands that a Redis has executed, since its beginning or since the file of RDB before them.
+"""Reads the commands of an append-only file (AOF).
 
-A Redis that dies leaves a last command that is not whole, or a transaction without its end. As Redis does, what comes
-after the last whole change is left out then, in the last file; anywhere else it is damage.
+A crashed Redis can leave a truncated command or an unterminated transaction. As in Redis, such a tail is ignored in the
+last file, and is corruption in any other.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from redraft.errors import UserError
 from redraft.rdb.file import HEADER_BYTES, VERSIONS
 
 LOOK_CHANGES = 5000
-"""Progress is reported each time that this many changes were read."""
+"""The number of changes between two progress updates."""
 _COMMAND_START = re.compile(rb"\r\n\*\d+\r\n\$\d+\r\n[A-Za-z]+\r\n")
 
 
 def begins_with_rdb(path: Path) -> bool:
-    """Whether a file is one of RDB, or an append-only file that begins as one. Raises UserError."""
+    """Whether a file is an RDB file or an AOF with an RDB preamble. Raises UserError."""
     try:
         with path.open("rb") as file:
             return file.read(HEADER_BYTES).startswith(tuple(VERSIONS))
@@ -29,10 +29,10 @@ def begins_with_rdb(path: Path) -> bool:
 
 
 class AppendOnlyFile:
-    """The commands of one file."""
+    """A reader for one AOF."""
 
     def __init__(self, path: Path, begin: int, *, is_last: bool) -> None:
-        """`begin` is the offset of the first command: behind the RDB preamble, if the file has one."""
+        """`begin` is the offset of the first command, after any RDB preamble."""
         self.path = path
         self._begin = begin
         self._is_last = is_last
@@ -40,10 +40,10 @@ class AppendOnlyFile:
         """How many commands the file has; known after `look`."""
         self.databases: set[int] = set()
         self.left_out_bytes = 0
-        """How many bytes follow the last whole change; known after `look`."""
+        """The length of the truncated tail; known after `look`."""
 
     def look(self, progress: Callable[[float], None]) -> None:
-        """Read through it; `progress` is told which part of it is done. Raises UserError."""
+        """Validate the file and count its commands. `progress` receives the fraction read. Raises UserError."""
         size, end = self.path.stat().st_size, self._begin
         for number, change in enumerate(self.changes()):
             self.commands += len(change.commands)
@@ -54,7 +54,7 @@ class AppendOnlyFile:
         self.left_out_bytes = size - end
 
     def changes(self) -> Iterator[Change]:
-        """All whole changes. Raises UserError."""
+        """Yield all complete changes. Raises UserError."""
         changes = Changes()
         try:
             with self.path.open("rb", buffering=0) as file:

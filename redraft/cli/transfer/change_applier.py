@@ -1,8 +1,8 @@
-"""Changes of a Redis, done here in their order: those of an append-only file, and those that come while it goes on.
+"""Applies changes from an AOF or a replication stream to the target, in order.
 
-Each shard has a connection of its own (`change_lane`). A change whose keys lie in several shards is done by each of
-them for itself, and so at several moments; a single command that needs keys of several shards (RENAME, SUNIONSTORE)
-is rewritten by `cross_shard`. Commands that redraft does not know are named in the report.
+Each shard has its own connection (`replay_pipeline`). A change that spans shards is applied by each of them separately,
+so it is not atomic. A single command that needs keys of several shards (RENAME, SUNIONSTORE) is rewritten by
+`cross_shard`. Unsupported commands are listed in the report.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def marker_name(what: bytes) -> bytes:
 
 
 class Changing:
-    """Does changes at a target."""
+    """Routes changes to the target's shards and counts failures."""
 
     def __init__(
         self,
@@ -60,9 +60,9 @@ class Changing:
         protected: Collection[int] = (),
         watch: ExpiryWatch | None = None,
     ) -> None:
-        """`name` is that of the markers, by default a random one. `done` has, for each shard, the offset up to which an
-        earlier attempt has executed the changes. `protected` are the target's databases that have keys from
-        elsewhere, and must not be flushed or swapped. Raises UserError."""
+        """`name` is the marker name, random by default. `done` has each shard's applied offset from an earlier attempt.
+        `protected` lists the target databases with pre-existing keys, which must not be flushed or swapped. Raises
+        UserError."""
         self._deadlines = deadlines
         self._protected = protected
         self._watch = watch
@@ -73,11 +73,11 @@ class Changing:
         self._matches = selection.matches
         self._takes_all = selection.is_whole and shards.count == 1
         self.databases: set[int] = set()
-        """The target's databases that commands have used; it is known to have them."""
+        """The target databases used so far, which are known to exist."""
         name = name or marker_name(secrets.token_bytes())
         self._done = done or [-1] * shards.count
         self._place = b""
-        """Where the last change ends."""
+        """The encoded source position after the last change."""
         self._lanes = [
             ChangeLane(partial(shards.connect, index), shards.key_in(index, name), self._on_refused, tell, watch)
             for index in range(shards.count)
@@ -85,14 +85,14 @@ class Changing:
         self.commands = 0
         """How many commands were executed or attempted."""
         self.split = 0
-        """Changes that were done by several shards."""
+        """The number of changes that were split across shards."""
         self.undone = 0
         self.errors: list[str] = []
         """The errors of the first commands that failed."""
 
     def do(self, change: Change, place: bytes = b"") -> None:
-        """Do a change, some time before `finish` returns; `place` is its end in the source, encoded for the markers.
-        Raises UserError."""
+        """Queue a change; it is applied before `finish` returns. `place` is the source position after it, encoded for
+        the markers. Raises UserError."""
         found: dict[int, list[Command]] = {}
         concerns_all = is_partial = False
         for database, argv in translate_change(change):
@@ -121,7 +121,7 @@ class Changing:
                 found.setdefault(0, []).append((database, argv))
             elif not positions:
                 self._hand_over(found, change.end)
-                if change.end > max(self._done):  # else an earlier attempt did it, before any shard went on
+                if change.end > max(self._done):  # otherwise an earlier attempt applied it before any shard advanced
                     self._do_everywhere(database, argv)
                 concerns_all = True
             elif here is not None:
@@ -194,12 +194,12 @@ class Changing:
         return False
 
     def _map_databases(self, argv: list[bytes], here: int | None) -> bool:
-        """Put the target's numbers in place of the databases that a command names; return whether it can be done.
-        `here` is the target's database for the command itself. Raises UserError."""
+        """Rewrite a command's database arguments for the target, and return whether it can be applied. `here` is the
+        target database in which it runs. Raises UserError."""
         for at in database_positions(argv):
             other = self._selection.database(int(argv[at]))
             if (other is None) != (here is None):
-                self._on_refused(argv, "of its databases only one is brought")
+                self._on_refused(argv, "only one of its databases is selected")
                 return False
             if other is not None:
                 argv[at] = b"%d" % other
@@ -208,7 +208,7 @@ class Changing:
         return True
 
     def _hand_over(self, found: dict[int, list[Command]], end: int) -> None:
-        """Have each shard do its commands of a change, unless it has done them before."""
+        """Queue each shard's part of a change, unless an earlier attempt applied it."""
         self.split += len(found) > 1
         for index, commands in found.items():
             if end > self._done[index]:
@@ -217,8 +217,8 @@ class Changing:
         found.clear()
 
     def note(self, place: bytes, offset: int) -> None:
-        """Wait until all is done up to `offset`, and set the markers to `place`, which encodes that offset. A shard
-        that came further in an earlier attempt keeps its marker. Raises UserError."""
+        """Wait until all changes up to `offset` are applied, and set the markers to `place`, which encodes that offset.
+        A shard that got further in an earlier attempt keeps its marker. Raises UserError."""
         self.finish()
         for lane, done in zip(self._lanes, self._done, strict=True):
             if offset >= done:
@@ -236,12 +236,12 @@ class Changing:
         """The shards of a command's keys; none unless all keys are selected."""
         if self._matches is not None and not all(map(self._matches, keys)):
             if any(map(self._matches, keys)):
-                self._on_refused(argv, "of its keys only some are brought")
+                self._on_refused(argv, "only some of its keys are selected")
             return set()
         return {self._shards.index_of(key) for key in keys}
 
     def _do_everywhere(self, database: int, argv: list[bytes]) -> None:
-        """Do a command that has no keys, once all is done that came before it."""
+        """Apply a keyless command after all earlier changes have been applied."""
         name = argv[0].upper()
         here = self._selection.database(database)
         calls: list[tuple[int, list[bytes]]] = []
@@ -255,7 +255,7 @@ class Changing:
             places = self._selection.places() if name == b"FLUSHALL" else [here]
             calls = [(place, [b"FLUSHDB"]) for place in places if place is not None]
         elif name != b"FLUSHDB" or here is not None:
-            self._on_refused(argv, "it concerns more than what is brought, or several shards at once")
+            self._on_refused(argv, "it affects data outside the selection, or several shards at once")
         if calls:
             self.finish()
             with self._reach() as node:
@@ -281,7 +281,7 @@ class Changing:
             self.errors.append(f"{shown}: {text}")
 
     def finish(self) -> None:
-        """Wait until all is done. Raises UserError."""
+        """Wait until all queued changes are applied. Raises UserError."""
         for lane in self._lanes:
             lane.send()
         for lane in self._lanes:

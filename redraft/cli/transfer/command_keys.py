@@ -12,7 +12,7 @@ DatabaseKey = tuple[int, bytes]
 
 
 def database_positions(argv: list[bytes]) -> list[int]:
-    """Where MOVE and COPY name the database that a key goes to."""
+    """The argument positions of the destination database in MOVE and COPY."""
     name = argv[0].upper()
     if name == b"COPY":
         found = [at for at in range(4, len(argv)) if argv[at - 1].upper() == b"DB"]

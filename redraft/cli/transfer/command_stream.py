@@ -1,11 +1,11 @@
-"""Commands in a row, as an append-only file has them and as a Redis sends them to its replicas (Redis: aof.c).
+r"""Parses the command stream of an AOF or a replication link (Redis: aof.c).
 
 ```
-*2\\r\\n$6\\r\\nSELECT\\r\\n$1\\r\\n0\\r\\n      a command: the count of its words, and of each its length
-#TS:1798056792\\r\\n                  between commands: when the next ones were executed
+*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n      a command, as a RESP array of bulk strings
+#TS:1798056792\r\n                  an annotation: the timestamp of the following commands
 ```
 
-Out of these *changes* are made: a command, or all of a transaction, with the database that they are for.
+Commands are grouped into *changes*: a single command or a whole transaction, with the database of each command.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from redraft.resp.strict import MULTIBULK_MAX
 
 CHUNK_BYTES = 1 << 20
 HEAD_MAX = 64
-"""A line with a count or a length is shorter than this."""
+"""The maximum length of an array or bulk string header."""
 WORD_MAX = 512 << 20
 NOTE = b"#"
 
@@ -28,15 +28,15 @@ class Change(NamedTuple):
 
     commands: list[tuple[int, list[bytes]]]
     end: int
-    """The byte behind the last of them."""
+    """The stream offset after the last command."""
 
 
 class BadStreamError(UserError):
-    """The stream has bytes that are no command."""
+    """The stream contains a malformed command."""
 
 
 class _MoreError(Exception):
-    """The command is not whole yet: at least `count` bytes are missing."""
+    """The command is incomplete: at least `count` bytes are missing."""
 
     def __init__(self, count: int) -> None:
         super().__init__(count)
@@ -44,23 +44,23 @@ class _MoreError(Exception):
 
 
 class CommandStream:
-    """Reads commands. `read(count)` answers at most so many bytes, and none at the end."""
+    """An incremental command parser. `read(count)` returns up to `count` bytes, or none at the end of input."""
 
     def __init__(self, read: Callable[[int], bytes], offset: int = 0) -> None:
-        """`offset` is the place of the first byte."""
+        """`offset` is the stream offset of the first byte."""
         self._read = read
         self.offset = offset
-        """The byte behind the last whole command."""
+        """The stream offset after the last complete command."""
         self.incomplete = b""
         """Once everything has been read: the bytes after the last complete command."""
 
     @property
     def left(self) -> int:
-        """Once all was read: how many bytes of a command that is not whole are at the end."""
+        """The length of the incomplete command at the end of input."""
         return len(self.incomplete)
 
     def commands(self) -> Iterator[list[bytes]]:
-        """All whole commands; where there may be more to read later, this is called again. Raises BadStreamError."""
+        """Yield the complete commands. Call this again when more input is available. Raises BadStreamError."""
         data, at = self.incomplete, 0
         while True:
             try:
@@ -78,7 +78,7 @@ class CommandStream:
                 yield argv
 
     def _command(self, data: bytes, at: int) -> tuple[list[bytes], int]:
-        """The command that begins there, and where it ends; a note is one without words."""
+        """Parse the command at `at`, and return its arguments and end. An annotation has no arguments."""
         kind = data[at : at + 1]
         if kind == NOTE:
             end = data.find(b"\r\n", at)
@@ -99,7 +99,7 @@ class CommandStream:
         return argv, at
 
     def _number(self, data: bytes, at: int, kind: bytes, most: int) -> tuple[int, int]:
-        """The number on a line of its own."""
+        """Parse an array or bulk string header, and return its number and end."""
         end = data.find(b"\r\n", at, at + HEAD_MAX)
         if data[at : at + 1] == kind and data[at + 1 : end].isdigit() and end > 0:
             number = int(data[at + 1 : end])
@@ -107,20 +107,20 @@ class CommandStream:
                 return number, end + 2
         elif end < 0 and len(data) - at < HEAD_MAX and data[at : at + 1] in (b"", kind):
             raise _MoreError(1)
-        raise BadStreamError(f"at byte {self.offset}: no command begins here")
+        raise BadStreamError(f"at byte {self.offset}: malformed command")
 
 
 class Changes:
-    """Makes changes of commands."""
+    """Groups commands into changes, tracking SELECT, MULTI and EXEC."""
 
     def __init__(self, database: int = 0) -> None:
-        """`database` is the one that is selected at the beginning."""
+        """`database` is the initially selected database."""
         self.database = database
         self._transaction: list[tuple[int, list[bytes]]] | None = None
 
     @property
     def is_inside(self) -> bool:
-        """Whether a transaction has begun that has not ended."""
+        """Whether a transaction is open."""
         return self._transaction is not None
 
     def take(self, argv: list[bytes], end: int) -> Change | None:

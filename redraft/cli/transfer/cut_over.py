@@ -15,7 +15,7 @@ RENEWALS_PER_PAUSE = 4
 
 
 class CutOverError(UserError):
-    """Clients must stay with the source."""
+    """The cut-over failed, so clients must stay on the source."""
 
     def __init__(self, reason: str) -> None:
         super().__init__(f"redraft: no cut-over, keep clients on the source: {reason}", exit_code=4)

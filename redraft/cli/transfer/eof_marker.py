@@ -1,6 +1,6 @@
-"""Where a copy ends that a server sends: after so many bytes, or before a mark (Redis: replication.c).
+"""Finds the end of an RDB transfer, by its length or its EOF marker (Redis: replication.c).
 
-The line before it tells: `$1234`, or `$EOF:` and 40 bytes, which come once more behind the copy.
+The header is either `$<length>`, or `$EOF:` and 40 bytes that are repeated after the payload.
 """
 
 from __future__ import annotations
@@ -12,25 +12,27 @@ _MARKED = b"$EOF:"
 
 
 class CopyEnd:
-    """Finds the end of one copy in the bytes that arrive."""
+    """Extracts one RDB payload from a byte stream."""
 
     def __init__(self, head: bytes) -> None:
-        """`head` is the line before the copy. Raises UserError if it tells no end."""
+        """`head` is the header line. Raises UserError if it has neither a length nor a marker."""
         self._mark = head[len(_MARKED) :] if head.startswith(_MARKED) else b""
         if len(self._mark) != MARK_BYTES and not (head[:1] == b"$" and head[1:].isdigit()):
-            raise UserError(f"redraft: no copy comes: {head.decode(errors='replace').lstrip('-')}", exit_code=4)
+            raise UserError(
+                f"redraft: the server sent no snapshot: {head.decode(errors='replace').lstrip('-')}", exit_code=4
+            )
         self.size = 0 if self._mark else int(head[1:])
-        """The bytes of the whole copy; 0 where that is not known."""
+        """The payload's length in bytes; 0 if unknown."""
         self.taken = 0
-        """How many bytes of the copy have arrived."""
+        """The payload bytes received so far."""
         self.is_over = not self._mark and not self.size
         self.rest = b""
-        """What came behind the copy, once that is over."""
+        """The bytes received after the end of the payload."""
         self._tail = b""
-        """What may be the beginning of the mark."""
+        """Bytes held back because they may be the start of the marker."""
 
     def take(self, data: bytes) -> bytes:
-        """Return the part of `data` that belongs to the copy."""
+        """Return the part of `data` that belongs to the payload."""
         if self._mark:
             data = self._tail + data
             at = data.find(self._mark)

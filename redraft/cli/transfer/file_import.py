@@ -36,9 +36,7 @@ class FileImport:
         """Write everything to the target, and return the report. Raises UserError."""
         saved = self._saved
         if saved.commands and existing == KEEP:
-            raise UserError(
-                "redraft: --existing keep is for files of RDB: these commands would change the keys that are kept"
-            )
+            raise UserError("redraft: --existing keep needs an RDB file: the AOF's commands would modify the kept keys")
         see_that_it_fits(self._reach, existing, saved.databases, can_keep=not saved.commands)
         shards = Shards(self._reach)
         evictions = EvictionWatch(shards)
@@ -67,7 +65,7 @@ class FileImport:
                     self._line.show(f"executing {bar(percent)} {percent} %, {changing.commands:,} commands")
             changing.finish()
             changing.close()
-            self._line.show("setting times to live")
+            self._line.show("restoring TTLs")
             deadlines.restore(self._reach, saved.databases | changing.databases)
         return result | report.of_changing(changing)
 

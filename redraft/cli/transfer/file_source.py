@@ -1,4 +1,4 @@
-"""What a Redis has saved: a file of RDB, or append-only files, of which the first may begin as one."""
+"""Files as the source of an import: an RDB file, or AOFs of which the first may have an RDB preamble."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from redraft.rdb.file import Key, LargeKey, Library
 
 
 class Saved:
-    """The files, read through."""
+    """The source files of an import, validated on construction."""
 
     def __init__(
         self, files: list[Path], selection: Selection, progress: Callable[[float], None], *, keeps_expired: bool = False
     ) -> None:
-        """`progress` is told which part of a file is done. `keeps_expired` is for a snapshot that a replication
-        stream follows. Raises UserError."""
+        """`progress` receives the fraction read of each file. Set `keeps_expired` for a snapshot that is followed by a
+        replication stream. Raises UserError."""
         self.found = Found()
         self.logs: list[AppendOnlyFile] = []
         self._rdb: RdbSource | None = None
@@ -45,7 +45,7 @@ class Saved:
         there = {number for log in self.logs for number in log.databases}
         here = {selection.database(number) for number in there}
         self.databases = {*self.found.keys, *(number for number in here if number is not None)}
-        """The target's databases that receive something."""
+        """The target databases that the import writes to."""
 
     def part(self) -> float:
         """The fraction of the RDB file that has been read; 1 if there is none."""

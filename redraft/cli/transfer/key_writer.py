@@ -1,12 +1,11 @@
-"""How a key of a file of RDB becomes commands, which any client might send.
+"""Converts the keys of an RDB file to ordinary client commands.
 
-A small value goes as one command: SET, RPUSH and their kin, or RESTORE, which takes it as it stands in the file, with
-its time to live, and in the place of what was there; that costs the node twice as much. A large collection (see
-`rdb.file`) goes in parts of some 64 KB, so that no command is long and nobody waits for it: meanwhile others see the
-part that is there, and its time to live comes last.
+A small value becomes one command: SET, RPUSH or similar, or RESTORE. RESTORE takes the serialized value with its TTL
+and replaces an existing key, but costs the node twice as much. A large collection (see `rdb.file`) is sent in chunks of
+about 64 KB, so that no command blocks the node. Other clients can see it partly written, and its TTL is set last.
 
-Every batch may be executed twice (see `lane`): a list is first cut back to what it had, and what a stream refuses to
-take a second time is there already.
+Every batch must be idempotent (see `pipeline`): a list is first trimmed to its previous length, and a stream's errors
+for duplicate entries and groups are ignored.
 """
 
 from __future__ import annotations
@@ -38,13 +37,13 @@ ONE_STRING = frozenset((
     types.HASH_ZIPMAP, types.LIST_ZIPLIST, types.SET_INTSET, types.ZSET_ZIPLIST, types.HASH_ZIPLIST,
     types.HASH_LISTPACK, types.ZSET_LISTPACK,
 ))  # fmt: skip
-"""Types whose whole value is a string, which may be packed: it is unpacked here, not by the node."""
+"""RDB types stored as one string. If it is compressed, the importer decompresses it rather than the node."""
 PACKED = 0xC3
 CLAIMED = 1000
 """One XCLAIM names at most this many pending entries of a stream."""
 
 SAID_TWICE = ("equal or smaller than the target stream top item", "BUSYGROUP")
-"""Parts of the errors that a stream answers when a batch is executed a second time."""
+"""Substrings of the errors that stream commands return when a batch is retried."""
 
 
 class KeyWriter:
@@ -63,7 +62,7 @@ class KeyWriter:
         """How many large keys existed at the target and were kept."""
 
     def put(self, database: int, key: Key | LargeKey) -> None:
-        """Write a key; this waits where the target is slower. Raises UserError, FileError."""
+        """Write a key, blocking while its pipeline is full. Raises UserError, FileError."""
         lane = self._target.lane_of(key.name)
         if isinstance(key, LargeKey):
             self._put_large(database, key)
@@ -110,7 +109,7 @@ class KeyWriter:
 
 
 def restore_payload(body: bytes) -> bytes:
-    """A value as RESTORE takes it; empty if it has no members, as a hash whose fields have all expired. Raises
+    """The RESTORE payload of a value; empty if it has no members, such as a hash whose fields have all expired. Raises
     PayloadError."""
     kind = body[0]
     if kind in ONE_STRING and body[1] == PACKED:
@@ -125,7 +124,7 @@ def restore_payload(body: bytes) -> bytes:
 
 
 def members(part: Content) -> int:
-    """How many members a part has."""
+    """The number of elements in a value or chunk."""
     match part:
         case StringContent():
             return 1
@@ -142,7 +141,7 @@ def members(part: Content) -> int:
 
 
 def appending(name: bytes, part: Content, before: int) -> Iterator[Command]:
-    """The commands that append a part to a key which has `before` members so far."""
+    """The commands that append a chunk to a key that has `before` elements so far."""
     match part:
         case StringContent(data):
             yield b"SET", name, data

@@ -1,4 +1,4 @@
-"""An import from a running Redis: first a copy of all its data, then its writes, until the cut-over or Ctrl-C."""
+"""Imports from a running Redis: first a snapshot, then its replication stream until the cut-over or Ctrl-C."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ class LiveImport:
         line: ProgressLine,
         directory: Path,
     ) -> None:
-        """`connect` reaches the source; `directory` holds its copy and its changes until they are written. Raises
+        """`connect` opens a connection to the source; `directory` buffers its snapshot and backlog. Raises
         UserError."""
         self._source = Source(connect)
         self._reach = reach
@@ -79,11 +79,11 @@ class LiveImport:
         self._line.say(f"redraft: {sentence}")
 
     def run(self, name: bytes, existing: str, pause_seconds: int | None) -> dict[str, Any]:
-        """Import the copy, follow the changes, and return the report. `pause_seconds` is how long writes to the source
-        are paused for the cut-over; with None the import goes on until Ctrl-C. Raises UserError.
+        """Import the snapshot, replicate writes, and return the report. Raises UserError.
 
-        `name` is that of the markers. If an import of that name was ended while it followed changes, this one resumes
-        it."""
+        `pause_seconds` is the length of the source's write pause at cut-over; with None, replication continues until
+        Ctrl-C. `name` is the marker name: an import of that name that was interrupted during replication is resumed.
+        """
         self._source.check(self._say)
         pause = None if pause_seconds is None else WritePause(self._source, pause_seconds)
         if pause is not None:
@@ -159,7 +159,7 @@ class LiveImport:
             for _ in scanned.records():
                 pass
             return report.of_found(scanned.found)
-        existing = KEEP if existing == KEEP else REPLACE  # a key may be named twice
+        existing = KEEP if existing == KEEP else REPLACE  # SCAN may return a key twice
         shards = Shards(self._reach)
         evictions = EvictionWatch(shards)
         loading = Loading(self._reach, shards, existing, self._line, sum(counts.values()), scanned.part)
@@ -167,21 +167,21 @@ class LiveImport:
         return report.of_found(scanned.found) | report.of_loading(loading) | self._outcome(evictions)
 
     def _take_copy(self) -> Saved:
-        """Wait for the copy, and read through it. Raises UserError."""
+        """Wait for the snapshot and validate it. Raises UserError."""
         link = self._link
         while not link.has_copy.wait(SHOW_SECONDS):
-            self._line.show("the source makes a copy" if link.end is None else f"the source sends {how_far(link.end)}")
+            self._line.show("waiting for the snapshot" if link.end is None else f"receiving {how_far(link.end)}")
         if link.error is not None:
             raise link.error
         try:
             return Saved(
                 [link.copy],
                 self._selection,
-                lambda part: self._line.show(f"reading through {100 * part:.0f} %"),
+                lambda part: self._line.show(f"validating {100 * part:.0f} %"),
                 keeps_expired=True,
             )
         except UserError as error:
-            raise UserError(str(error).replace(str(link.copy), "the source's copy"), error.exit_code) from error
+            raise UserError(str(error).replace(str(link.copy), "the source's snapshot"), error.exit_code) from error
 
     def _replicate(self, state: _Replication, pause: WritePause | None) -> dict[str, Any]:
         """Apply the source's writes until the cut-over or Ctrl-C, and return the outcome. Raises UserError."""
@@ -246,7 +246,7 @@ class LiveImport:
             ends_at = self._drain(state, pause)
             changing.close()  # the markers may have been set again
         until = time.strftime("%H:%M:%S", time.localtime(ends_at))
-        self._say(f"writes to the source wait until {until}: send its clients to the target by then")
+        self._say(f"writes to the source are paused until {until}: switch its clients to the target by then")
         return outcome | {"cut-over": True}
 
     def _drain(self, state: _Replication, pause: WritePause) -> float:
@@ -287,7 +287,7 @@ class LiveImport:
 
     @contextmanager
     def _ends_when_asked(self) -> Iterator[None]:
-        """Have the first Ctrl-C end the import once it has caught up, and the second end it at once."""
+        """Make the first Ctrl-C stop the import after it has caught up, and the second stop it immediately."""
 
         def ask(_number: int, _frame: FrameType | None) -> None:
             self._is_asked_to_end = True
@@ -307,7 +307,7 @@ class LiveImport:
         return {"compared": self._compare(), "evicted": evictions.has_evicted()}
 
     def _compare(self) -> dict[str, list[int]]:
-        """For each database here, how many keys the source has of it, and the target."""
+        """The key counts at the source and at the target, by target database."""
         counts: dict[str, list[int]] = {}
         if self._selection.matches is not None:
             return counts
@@ -320,7 +320,7 @@ class LiveImport:
 
 
 def how_far(copy: CopyEnd) -> str:
-    """How much of a copy has come."""
+    """Format the progress of a snapshot transfer."""
     if not copy.size:
         return size(copy.taken)
     percent = 100 * copy.taken // copy.size

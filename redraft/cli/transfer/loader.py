@@ -1,4 +1,4 @@
-"""Writing keys to a target: the checks before, the progress meanwhile, and the counts for the report."""
+"""Loads a snapshot's keys into the target, with preflight checks, progress and counts for the report."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from redraft.rdb.file import Key, LargeKey, Library
 from redraft.resp.quoting import quoted
 
 REFUSE, REPLACE, KEEP = "refuse", "replace", "keep"
-"""What is done about keys that are there."""
+"""The policies for keys that already exist at the target."""
 NOT_ALL = 4
-"""The exit status where the target did not take everything."""
+"""The exit status of an incomplete import."""
 BUSY = "BUSYKEY"
 NAMED_ERRORS = 10
 """How many errors are quoted in the report."""
@@ -28,12 +28,12 @@ SHOW_SECONDS = 0.2
 
 
 class Loading:
-    """One import; it listens to its lanes."""
+    """Writes records to the target, and counts the results that its pipelines report."""
 
     def __init__(
         self, reach: Reacher, shards: Shards, existing: str, line: ProgressLine, total: int, part: Callable[[], float]
     ) -> None:
-        """`total` is how many keys will come; `part` tells how much of the source was read. Raises UserError."""
+        """`total` is the expected number of keys; `part` returns the fraction of the source read. Raises UserError."""
         self._line = line
         self._total = total
         self._part = part
@@ -56,7 +56,7 @@ class Loading:
         return bool(self._asked("EXISTS", key))
 
     def load(self, records: Iterator[tuple[int, Key | LargeKey | Library]]) -> None:
-        """Write all that comes. Raises UserError."""
+        """Write all records and wait for the replies. Raises UserError."""
         try:
             for database, record in records:
                 if isinstance(record, Library):
@@ -68,7 +68,7 @@ class Loading:
                     raise UserError(f"redraft: the key {quoted(record.name)} cannot be read: {error}") from error
             self.target.finish()
         except KeyboardInterrupt:
-            self._say(f"{self.keys:,} keys were brought: empty the target before you begin again")
+            self._say(f"interrupted after {self.keys:,} keys; empty the target before you retry")
             raise
         finally:
             self.target.close()
@@ -81,14 +81,16 @@ class Loading:
             self._asked("FUNCTION", "LOAD", "REPLACE", library.code)
         except RefusedError as error:
             self.refused += 1
-            self.errors.append(f"a library of functions: {str(error).removeprefix('redraft: ')}")
+            self.errors.append(f"function library: {str(error).removeprefix('redraft: ')}")
 
     def on_done(self, batch: Batch) -> None:
-        """Commands were answered. Raises UserError if there is no use in going on."""
+        """Count the results of a completed batch. Raises UserError on a fatal error reply."""
         refused = set()
         for name, text in batch.errors:
             if text.startswith(HOPELESS):
-                raise UserError(f"redraft: the target takes no more after {self.keys} keys: {text}", exit_code=4)
+                raise UserError(
+                    f"redraft: the target stopped accepting writes after {self.keys} keys: {text}", exit_code=4
+                )
             if text.startswith(BUSY):
                 self.kept += 1
                 self.keys -= 1
@@ -106,7 +108,7 @@ class Loading:
 
     @property
     def seconds(self) -> float:
-        """How long it has taken."""
+        """The time since loading began."""
         return time.monotonic() - self._began
 
     def _in_a_line(self, now: float) -> str:
@@ -119,7 +121,7 @@ class Loading:
 
 
 def keys_in(node: NodeClient, database: int) -> int:
-    """How many keys a database has. Raises UserError where there is none of that number."""
+    """The number of keys in a database. Raises UserError if the database does not exist."""
     see_database(node, database)
     return int(node("DBSIZE"))
 
@@ -131,18 +133,17 @@ def see_that_it_fits(reach: Reacher, existing: str, databases: Collection[int], 
         counts = {number: keys_in(node, number) for number in sorted(databases)}
     found = [f"{count} keys in database {number}" for number, count in counts.items() if count]
     if existing == REFUSE and found:
-        or_keep = ", or --existing keep to have them kept" if can_keep else ""
+        or_keep = ", or --existing keep to keep them" if can_keep else ""
         raise UserError(
-            f"redraft: nothing was written: the target has {', '.join(found)}. Say --existing replace to have those of"
-            f" the same name replaced{or_keep}",
+            f"redraft: nothing was written: the target has {', '.join(found)}. Use --existing replace to overwrite "
+            f"keys of the same name{or_keep}",
             exit_code=2,
         )
 
 
 def add_existing(parser: argparse._ActionsContainer) -> None:
-    """Add the option `--existing`, which says what is done about keys that the target has already."""
+    """Add the option `--existing`, the policy for keys that already exist at the target."""
     parser.add_argument(
         "--existing", choices=(REFUSE, REPLACE, KEEP), default=REFUSE,
-        help="what to do about keys that are there: write nothing if there are any (the default), replace those of the"
-        " same name, or keep them",
+        help="if the target already has keys: refuse to import (default), or replace or keep those of the same name",
     )  # fmt: skip

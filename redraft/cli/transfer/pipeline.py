@@ -1,9 +1,8 @@
-"""A connection over which many commands go at once, and which is made anew when it breaks.
+"""A pipelined connection to the target that resends unanswered commands after a reconnect.
 
-Commands are sent in *batches*. A batch is kept until all its replies have come, and sent again, in their order, over
-the next connection: so a batch must do the same when it is executed twice, with others of its lane in between; keys
-that it makes are deleted before the second time. Nothing that is sent is ever left out, and nothing is held that was
-answered.
+Commands are sent in *batches*. A batch is retained exactly until all its replies have arrived, and unanswered batches
+are resent in order, so no command is lost. A batch must therefore be idempotent, even if other batches of its pipeline
+ran in between. Keys that it creates by appending are deleted before it is resent.
 """
 
 from __future__ import annotations
@@ -22,26 +21,26 @@ from redraft.shard.entry import pack
 
 BATCH_BYTES = 32 * 1024
 WINDOW_BYTES = 512 * 1024
-"""A lane is full while more than this many bytes of commands are unanswered."""
+"""A pipeline is full while more than this many bytes of commands are unanswered."""
 READ_BYTES = 1 << 16
 AGAIN = ("MOVED", "ASK", "CLUSTERDOWN", "UNKNOWN", "LOADING", "TRYAGAIN", "MASTERDOWN", "BUSY ")
-"""The error codes of a node that cannot execute a command now, or does not know whether it has."""
+"""Retryable error codes: the node cannot execute the command now, or the outcome is unknown."""
 
 HOPELESS = ("OOM", "NOPERM", "NOAUTH", "READONLY", "MISCONF")
-"""The codes of errors that all further commands would get, too."""
+"""Fatal error codes, which all further commands would also get."""
 
 
 def is_passing(error: UserError) -> bool:
-    """Whether trying again may help: the node did not answer, or cannot do it just now."""
+    """Whether an error is transient: a connection failure or a retryable error reply."""
     return error.exit_code == NO_ANSWER or str(error).removeprefix("redraft: ").startswith(AGAIN)
 
 
 class BrokenLaneError(Exception):
-    """The connection is of no use any more; the text says why."""
+    """The connection must be reopened; the message gives the reason."""
 
 
 class Batch:
-    """Commands that are executed one behind the other, in one database."""
+    """Commands that are executed consecutively in one database."""
 
     __slots__ = ("answered", "data", "database", "errors", "keys", "made", "names", "nothing", "size")
 
@@ -49,7 +48,7 @@ class Batch:
         self.database = database
         self.data: list[bytes] = []
         self.names: list[bytes] = []
-        """For each reply that will come, the key that it is about."""
+        """The key of each command, in reply order."""
         self.keys = 0
         """How many keys are completely written once the batch is answered."""
         self.made: list[bytes] = []
@@ -62,14 +61,14 @@ class Batch:
 
 
 class Listener(Protocol):
-    """Is notified when a lane's batches have been answered."""
+    """Is notified when a pipeline's batches complete."""
 
     def on_done(self, batch: Batch) -> None:
-        """All of a batch is answered. May raise to end the import."""
+        """Handle a batch whose replies have all arrived. May raise to abort the import."""
 
 
 class Lane:
-    """One connection, and what was given to it."""
+    """A non-blocking connection and its pending batches."""
 
     def __init__(self, connect: Callable[[], socket], listener: Listener) -> None:
         self._connect = connect
@@ -81,13 +80,13 @@ class Lane:
         self._unanswered_bytes = 0
         self._outgoing = bytearray()
         self._expected: deque[Batch | None] = deque()
-        """For each reply that will come over this connection, its batch; None for the lane's own SELECT and DEL."""
+        """The batch of each expected reply; None for the pipeline's own SELECT and DEL."""
         self._selected = 0
         self.socket: socket | None = None
         self.heard_at = 0.0
-        """When something came last, or something was sent while nothing was awaited."""
+        """When data last arrived, or a command was sent on an idle connection."""
         self.advanced_at = time.monotonic()
-        """When a batch was answered last, or one was given while none was unanswered."""
+        """When a batch last completed, or was queued on an idle pipeline."""
 
     def add(
         self,
@@ -98,8 +97,8 @@ class Lane:
         keys: int = 1,
         makes: bool = False,
     ) -> None:
-        """Add commands about the key `name`; they stay in one batch. Those of one kind keep their order; `makes` says
-        that the key is not there before."""
+        """Add commands for the key `name` to one batch. Order is preserved within a `kind`. Set `makes` if the commands
+        create the key."""
         place = database, kind
         batch = self._open.get(place)
         if batch is None:
@@ -148,16 +147,16 @@ class Lane:
 
     @property
     def is_idle(self) -> bool:
-        """Whether all that was sent is answered."""
+        """Whether no batch is awaiting replies."""
         return not self._unanswered
 
     @property
     def wants_to_write(self) -> bool:
-        """Whether something is to be sent."""
+        """Whether the output buffer has data."""
         return bool(self._outgoing)
 
     def open(self) -> None:
-        """Connect, and send what is unanswered. Raises OSError, UserError."""
+        """Connect, and resend the unanswered batches. Raises OSError, UserError."""
         self.socket = self._connect()
         self.socket.setblocking(False)
         self._reader = ReplyReader()
@@ -170,13 +169,13 @@ class Lane:
             self._put(batch, again=True)
 
     def hang_up(self) -> None:
-        """Let go of the connection; what is unanswered is kept."""
+        """Close the connection, keeping the unanswered batches."""
         if self.socket is not None:
             self.socket.close()
             self.socket = None
 
     def write(self) -> None:
-        """Send what can be sent now. Raises BrokenLaneError."""
+        """Send as much as possible without blocking. Raises BrokenLaneError."""
         assert self.socket is not None
         try:
             while self._outgoing:
@@ -187,7 +186,7 @@ class Lane:
             raise BrokenLaneError(error.strerror or str(error)) from error
 
     def read(self) -> None:
-        """Take the replies that have come. Raises BrokenLaneError."""
+        """Process the available replies. Raises BrokenLaneError."""
         assert self.socket is not None
         while True:
             try:
@@ -211,7 +210,7 @@ class Lane:
                     if text.startswith(AGAIN):
                         raise BrokenLaneError(text)
                     if batch is None:
-                        raise UserError(f"redraft: the target refuses: {text}", exit_code=4)
+                        raise UserError(f"redraft: the target rejected a command: {text}", exit_code=4)
                     batch.errors.append((batch.names[batch.answered], text))
                 elif reply is None and batch is not None:
                     batch.nothing += 1
@@ -224,4 +223,4 @@ class Lane:
                     self.advanced_at = self.heard_at
                     self._listener.on_done(batch)
         except (BadReplyError, IndexError) as error:
-            raise BrokenLaneError(f"what it answers is no reply: {error}") from error
+            raise BrokenLaneError(f"invalid reply: {error}") from error

@@ -1,6 +1,4 @@
-"""An RDB file as the source of an import. It is read twice: first to check it, up to the checksum at its end, and then
-to bring its keys.
-"""
+"""An RDB file as the source of an import. It is read twice: to validate it and its checksum, then to import it."""
 
 from __future__ import annotations
 
@@ -32,12 +30,12 @@ from redraft.resp.quoting import quoted
 
 CHECKSUM_BYTES = 8
 SERVERS = {b"redis-ver": "Redis", b"valkey-ver": "Valkey"}
-"""Notes that tell which version of a server has written a file."""
+"""The RDB auxiliary fields that give the version of the server that wrote the file."""
 
 
 @dataclass
 class Found:
-    """What a file contains, as far as it is selected for the import."""
+    """Statistics on the selected contents of a source."""
 
     written_by: str = ""
     """The file's RDB version, and the server that wrote it."""
@@ -51,9 +49,9 @@ class Found:
     """How many keys have expired already and are not imported."""
     libraries: int = 0
     end: int = 0
-    """The offset behind the RDB data, where the commands of an append-only file may begin."""
+    """The offset after the RDB data, where the commands of an AOF may begin."""
     timed_hashes: int = 0
-    """Hashes whose fields have a time to live of their own."""
+    """The number of hashes with field TTLs."""
     unselected: int = 0
     """How many keys the selection leaves out."""
     modules: set[str] = field(default_factory=set)
@@ -66,7 +64,7 @@ def unsupported_key(name: bytes, type_name: str) -> str:
 
 
 class RdbSource:
-    """One file."""
+    """Reads the selected records of one RDB file."""
 
     def __init__(self, path: Path, selection: Selection) -> None:
         self.path = path
@@ -74,14 +72,14 @@ class RdbSource:
         self.now_ms = time.time_ns() // 1_000_000
         """Keys whose deadline is not after this time are left out."""
         self.keeps_expired = False
-        """Whether those keys are brought all the same, since commands follow that may give them more time."""
+        """Whether to import expired keys, because later commands may extend their TTLs."""
         self.part = 0.0
         """The fraction of the file that the present pass has read."""
         self._progress: Callable[[float], None] = lambda part: None
 
     @contextmanager
     def _reader(self) -> Iterator[FileReader]:
-        """The file from its beginning. Raises UserError for whatever is wrong with it."""
+        """Open the file for one pass. I/O and format errors are raised as UserError."""
         try:
             with self.path.open("rb", buffering=0) as file:
                 size = os.fstat(file.fileno()).st_size
@@ -99,7 +97,7 @@ class RdbSource:
             raise UserError(f"redraft: {self.path}: {error}") from error
 
     def look(self, progress: Callable[[float], None]) -> Found:
-        """Read through it; `progress` is told which part of it is done. Raises UserError."""
+        """Validate the file and summarize it. `progress` receives the fraction read. Raises UserError."""
         found = Found()
         self._progress = progress
         with self._reader() as reader:
@@ -127,7 +125,7 @@ class RdbSource:
         return found
 
     def records(self) -> Iterator[tuple[int, Key | LargeKey | Library]]:
-        """What is brought, and to which database. Raises UserError."""
+        """Yield each selected record with its target database. Raises UserError."""
         with self._reader() as reader:
             yield from self._selected(reader, Found())
 
@@ -154,7 +152,8 @@ class RdbSource:
                 found.written_by += f" of {SERVERS[record.name]} {record.text.decode(errors='replace')}"
 
     def _ends_without_checksum(self) -> bool:
-        """Whether it was written with `rdbchecksum no`: then damage can only be found by decoding the values."""
+        """Whether the file was written with `rdbchecksum no`, so that only decoding the values can reveal
+        corruption."""
         with self.path.open("rb") as file:
             file.seek(-min(CHECKSUM_BYTES, file.seek(0, os.SEEK_END)), os.SEEK_END)
             return not any(file.read())
@@ -163,4 +162,4 @@ class RdbSource:
         try:
             newer.decode_any(key.body, self.now_ms)
         except PayloadError as error:
-            raise FileError(reader.offset, f"the key {quoted(key.name)} before it cannot be read: {error}") from error
+            raise FileError(reader.offset, f"the preceding key {quoted(key.name)} cannot be read: {error}") from error

@@ -84,7 +84,7 @@ class Replay:
         self._changing.finish()
         error, spool = self._link.error, self._link.changes
         if error is not None and spool.taken == spool.written:
-            outcome = f"{self.failures:,} earlier writes failed" if self.failures else "all that came before is done"
+            outcome = f"{self.failures:,} earlier writes failed" if self.failures else "all earlier writes were applied"
             raise type(error)(f"{error}; {outcome}", error.exit_code)
         spool.wait(POLL_SECONDS)
         self._commands = self._stream.commands()

@@ -1,8 +1,7 @@
-"""Changes on their way to one shard: each is done once, and in its order, also when the connection breaks.
+"""Applies changes to one shard exactly once and in order, across reconnects.
 
-A batch of changes is one transaction, whose last command sets a key of its own, the *marker*, to the batch's number and
-to the place where it ends. One batch at a time is unanswered; meanwhile the next is made. After a broken connection the
-lane reads the marker to learn whether the batch was executed.
+Each batch is a transaction whose last command sets a *marker* key to the batch number and the source position. One
+batch is in flight while the next is built. After a reconnect, the marker shows whether the batch was executed.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ class ChangeLane:
         tell: Callable[[str], None],
         watch: ExpiryWatch | None = None,
     ) -> None:
-        """`marker` is a key of the shard; `on_refused` hears of commands that were answered with an error."""
+        """`marker` is a key in the shard. `on_refused` is called for each command that gets an error reply."""
         self._connect = connect
         self._marker = marker
         self._on_refused = on_refused
@@ -49,17 +48,17 @@ class ChangeLane:
         self._node: NodeClient | None = None
         self._number = 0
         self._place = b""
-        """The place in the source behind the last change that was added."""
+        """The source position after the last added change."""
         self._mark = b""
-        """The value that the last batch or note gives the marker."""
+        """The most recently generated marker value."""
         self._next: list[Command] = []
         self._next_bytes = 0
         self._sent: list[Command] = []
-        """The batch that is unanswered."""
+        """The batch in flight."""
 
     def add(self, commands: list[Command], place: bytes) -> None:
-        """Add commands that are executed atomically; `place` is their end in the source. Raises UserError when no node
-        is reached any more."""
+        """Queue commands to execute atomically; `place` is the source position after them. Raises UserError if the
+        target stays unreachable."""
         for command in commands:
             if command[1][0].upper() == b"SWAPDB":  # it would leave the marker behind in another database
                 self._next.append((0, [b"DEL", self._marker]))
@@ -84,7 +83,7 @@ class ChangeLane:
                 self._on_lost(error)
 
     def wait(self) -> None:
-        """Wait until all that was sent is done. Raises UserError."""
+        """Wait until the batch in flight has been executed. Raises UserError."""
         began = time.monotonic()
         while self._sent:
             try:
@@ -98,11 +97,11 @@ class ChangeLane:
             except UserError as error:
                 self._on_lost(error)
                 if time.monotonic() - began > PATIENCE_SECONDS:
-                    raise UserError(f"{error}; the target does not answer any more", exit_code=NO_ANSWER) from error
+                    raise UserError(f"{error}; the target is unreachable", exit_code=NO_ANSWER) from error
                 time.sleep(PAUSE_SECONDS)
 
     def note(self, place: bytes) -> None:
-        """Have the marker name a place up to which all is done. Raises UserError."""
+        """Set the marker to a position up to which all changes are applied. Raises UserError."""
         self._place = place
         self._make_mark()
         try:
@@ -142,9 +141,9 @@ class ChangeLane:
         return b"SET", self._marker, self._mark, b"PX", b"%d" % MARKER_MS
 
     def close(self) -> None:
-        """All is done: take the marker away, and hang up."""
+        """Delete the marker and close the connection, at the end of an import."""
         if self._node is not None:
-            with suppress(UserError):  # it goes by itself later
+            with suppress(UserError):  # the marker expires eventually
                 self._node("DEL", self._marker)
             self._node.close()
             self._node = None
@@ -154,12 +153,12 @@ class ChangeLane:
         if not is_passing(error):
             raise error
         if self._node is not None:
-            self._tell(f"the connection is made anew: {str(error).removeprefix('redraft: ')}")
+            self._tell(f"reconnecting to the target: {str(error).removeprefix('redraft: ')}")
             self._node.close()
             self._node = None
 
     def _is_done(self) -> bool:
-        """Whether the marker shows that the batch was executed, though the old connection brought no answer."""
+        """Whether the marker shows that the batch was executed although its reply was lost."""
         assert self._node is not None
         if self._node("GET", self._marker) != self._mark:
             return False
@@ -199,9 +198,9 @@ class ChangeLane:
             if text.startswith(AGAIN):
                 raise UserError(f"redraft: {text}", exit_code=NO_ANSWER)
             if text.startswith(HOPELESS):
-                raise UserError(f"redraft: the target takes no more: {text}", exit_code=4)
+                raise UserError(f"redraft: the target stopped accepting writes: {text}", exit_code=4)
         if done is None:
-            raise UserError("redraft: another node leads now", exit_code=NO_ANSWER)
+            raise UserError("redraft: the shard's leader has changed", exit_code=NO_ANSWER)
         refused = {at for at, reply in enumerate(queued) if isinstance(reply, ErrorReply)}
         if isinstance(done, ErrorReply) and not refused:
             raise UserError(f"redraft: the target refuses a transaction: {done}", exit_code=4)

@@ -1,18 +1,17 @@
-"""A Redis that takes us for a replica: it sends a copy of all that it has, and then each change (Redis: replication.c).
+"""Connects to a Redis as a replica, to receive its snapshot and replication stream (Redis: replication.c).
 
 ```
 → REPLCONF capa eof capa psync2
 → PSYNC ? -1
-← +FULLRESYNC <id> <offset>           newlines come before it while the copy is made
-← $<length>, or $EOF:<40 bytes>       the copy, a file of RDB; of the second kind it ends with those 40 bytes
-← commands, without end               each byte counts for the offset; REPLCONF ACK tells it back every second
+← +FULLRESYNC <id> <offset>           preceded by keepalive newlines while the snapshot is prepared
+← $<length>, or $EOF:<40 bytes>       the RDB snapshot; in the second form it ends with those 40 bytes
+← commands                            each byte advances the offset, which REPLCONF ACK reports every second
 ```
 
-Where the connection breaks after the copy has come, `PSYNC <id> <offset>` goes on in the middle of a command, as long
-as the source still has what was written since (`repl-backlog-size`).
+If the connection breaks after the snapshot, `PSYNC <id> <offset>` resumes the stream, even within a command, provided
+that the offset is still in the source's backlog (`repl-backlog-size`).
 
-A thread of its own takes what comes and puts it on disk, so that the source keeps nothing for us while the copy is
-brought to its place.
+A dedicated thread spools the stream to disk, so that the source need not buffer it while the snapshot is imported.
 """
 
 from __future__ import annotations
@@ -35,38 +34,38 @@ from redraft.shard.entry import pack
 READ_BYTES = 1 << 18
 ACK_SECONDS = 1.0
 PAUSE_SECONDS = 1.0
-"""Between two attempts to connect."""
+"""The delay between connection attempts."""
 PATIENCE_SECONDS = 120.0
-"""A source that is not reached for so long is given up."""
+"""The import fails if the source is unreachable for this long."""
 SILENCE_SECONDS = 120.0
-"""A source says something every ten seconds (`repl-ping-replica-period`)."""
+"""The read timeout. An idle source pings every ten seconds (`repl-ping-replica-period`)."""
 LINE_MAX = 1 << 10
 COPIES = 3
-"""A source that breaks off so many copies will break off the next, too."""
+"""The import fails after this many aborted snapshot transfers."""
 
 
 class MissedError(UserError):
-    """Changes are missing, and will not come any more."""
+    """Part of the replication stream is permanently lost."""
 
 
 class ReplicaLink(Thread):
-    """The thread that receives the source's copy and changes."""
+    """The thread that receives the source's snapshot and replication stream."""
 
     def __init__(self, connect: Callable[[], NodeClient], directory: Path, tell: Callable[[str], None]) -> None:
-        """`directory` is for the copy and the spool; nothing else may use it."""
+        """`directory` holds the snapshot and the spool; nothing else may use it."""
         super().__init__(daemon=True)
         self._connect = connect
         self._tell = tell
         self.copy = directory / "copy.rdb"
         self._copies = 0
-        """How many copies the source has begun to send."""
+        """The number of snapshot transfers started."""
         self.end: CopyEnd | None = None
-        """Finds the end of the copy that is being received."""
+        """The state of the current snapshot transfer."""
         self.has_copy = Event()
-        """Set when the copy is whole, or nothing will come any more."""
+        """Set when the snapshot is complete or the thread has ended."""
         self.changes = Spool(directory)
         self.error: UserError | None = None
-        """Why nothing comes any more."""
+        """The error that ended the thread."""
         self.began_at = 0
         """The offset of the first change."""
         self.id = b""
@@ -82,12 +81,12 @@ class ReplicaLink(Thread):
         return self.began_at + self.changes.written
 
     def go_on(self, place: Place) -> None:
-        """Resume with the changes behind a place, without a copy. Call this before `start`."""
+        """Resume the stream at a position, without a snapshot. Call this before `start`."""
         self.id, self.began_at = place.id, place.offset
         self.has_copy.set()
 
     def run(self) -> None:
-        """Take what comes, until `stop`."""
+        """Receive data, reconnecting as needed, until `stop`."""
         try:
             while not self._ends:
                 try:
@@ -103,35 +102,35 @@ class ReplicaLink(Thread):
                 self._socket.close()
 
     def stop(self) -> None:
-        """End it."""
+        """Ask the thread to stop, and wait briefly for it."""
         self._ends = True
         self.join(2 * ACK_SECONDS)
 
     def _recover(self, error: OSError | UserError) -> None:
-        """Have it tried again after a pause. Raises UserError where that does not help."""
+        """Pause before reconnecting. Raises UserError if the error is fatal or the retries are exhausted."""
         if self._ends:
             return
         if isinstance(error, UserError) and error.exit_code != NO_ANSWER:
             raise error
         if time.monotonic() - self._heard_at > PATIENCE_SECONDS:
-            raise UserError(f"redraft: the source is not reached any more: {error}", exit_code=NO_ANSWER) from error
+            raise UserError(f"redraft: the source is unreachable: {error}", exit_code=NO_ANSWER) from error
         if self._copies >= COPIES and not self.has_copy.is_set():
             raise UserError(
-                f"redraft: the source has broken off {COPIES} copies; its log says why. See --scan", exit_code=4
+                f"redraft: the source aborted {COPIES} snapshot transfers; check its log, or use --scan", exit_code=4
             )
-        self._tell(f"the link to the source is made anew: {str(error).removeprefix('redraft: ')}")
+        self._tell(f"reconnecting to the source: {str(error).removeprefix('redraft: ')}")
         time.sleep(PAUSE_SECONDS)
 
     def _sync(self) -> None:
-        """Connect, and go on where the link broke, or begin. Raises OSError, UserError."""
+        """Connect, and perform a partial or the initial full synchronization. Raises OSError, UserError."""
         if self._socket is not None:
             self._socket.close()
         node = self._connect()
         try:
             node("REPLCONF", "capa", "eof", "capa", "psync2")
         except RefusedError as error:
-            raise UserError(f"redraft: the source takes no replicas: {error}; see --scan", exit_code=4) from error
-        with suppress(RefusedError):  # Valkey 9 leaves out nothing for a replica of its own version; others do not ask
+            raise UserError(f"redraft: the source refuses replication: {error}; see --scan", exit_code=4) from error
+        with suppress(RefusedError):  # Valkey 9 omits no data for a replica of its version; others reject this
             node("REPLCONF", "version", "9.1.0")
         self._socket = node.detach()
         self._socket.settimeout(ACK_SECONDS)
@@ -146,11 +145,11 @@ class ReplicaLink(Thread):
             is_busy = text.startswith(("LOADING", "NOMASTERLINK")) and text != NO_REPLICAS
             advice = "" if is_busy else "; see --scan"
             code = NO_ANSWER if is_busy else 4
-            raise UserError(f"redraft: the source takes no replica now: {text}{advice}", exit_code=code)
+            raise UserError(f"redraft: the source rejected PSYNC: {text}{advice}", exit_code=code)
         elif self.has_copy.is_set():
             raise MissedError(
-                "redraft: the source has let go of changes that were made while the link was broken: begin anew, with a"
-                " larger repl-backlog-size there",
+                "redraft: the source's backlog no longer has the writes made while the link was down; increase its "
+                "repl-backlog-size and start over",
                 exit_code=4,
             )
         else:
@@ -167,7 +166,7 @@ class ReplicaLink(Thread):
             data = self._socket.recv(READ_BYTES)
         except TimeoutError:
             if time.monotonic() - self._heard_at > SILENCE_SECONDS:
-                raise ConnectionResetError(f"it has been silent for {SILENCE_SECONDS:.0f} s") from None
+                raise ConnectionResetError(f"no data received for {SILENCE_SECONDS:.0f} s") from None
             return b""
         if not data:
             raise ConnectionResetError("the source has closed the connection")
@@ -179,27 +178,27 @@ class ReplicaLink(Thread):
         line = b""
         while not line.endswith(b"\n") or not line.strip():
             if self._ends:
-                raise ConnectionResetError("it was ended")
+                raise ConnectionResetError("the import was stopped")
             found, newline, self._buffer = (line.lstrip() + self._receive()).partition(b"\n")
             line = found + newline
             if len(line) > LINE_MAX:
-                raise UserError("redraft: the source does not answer as a Redis does", exit_code=4)
+                raise UserError("redraft: invalid reply to PSYNC; check that the source is a Redis server", exit_code=4)
         return line
 
     def _take_copy(self) -> None:
-        """Write the copy to its file. Raises OSError, UserError."""
+        """Receive the snapshot into its file. Raises OSError, UserError."""
         self._copies += 1
         self.end = end = CopyEnd(self._line().strip())
         with self.copy.open("wb") as file:
             while not end.is_over:
                 if self._ends:
-                    raise ConnectionResetError("it was ended")
+                    raise ConnectionResetError("the import was stopped")
                 file.write(end.take(self._receive()))
         self._buffer = end.rest
         self.has_copy.set()
 
     def _follow(self) -> None:
-        """Take changes. Raises OSError."""
+        """Spool the replication stream and acknowledge its offset. Raises OSError."""
         assert self._socket is not None
         told_at = 0.0
         while not self._ends:

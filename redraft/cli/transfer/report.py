@@ -1,4 +1,4 @@
-"""What is told of an import: what the source has, and what came of it."""
+"""The report of an import: the contents of the source, and the outcome."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from redraft.resp.quoting import quoted
 
 
 def of_found(found: Found) -> dict[str, Any]:
-    """What a file of RDB has."""
+    """The report fields that describe a snapshot."""
     return {
         "written-by": found.written_by,
         "bytes": found.size_bytes,
@@ -35,13 +35,13 @@ def of_found(found: Found) -> dict[str, Any]:
 
 
 def of_saved(saved: Saved) -> dict[str, Any]:
-    """What files have."""
+    """The report fields that describe the source files."""
     left_out = sum(log.left_out_bytes for log in saved.logs)
     return of_found(saved.found) | {"commands": saved.commands, "left-out-bytes": left_out}
 
 
 def of_loading(loading: Loading) -> dict[str, Any]:
-    """What became of the keys."""
+    """The report fields for the imported keys."""
     return {
         "brought": loading.keys, "kept": loading.kept, "refused": loading.refused, "errors": loading.errors,
         "seconds": round(loading.seconds, 1),
@@ -49,7 +49,7 @@ def of_loading(loading: Loading) -> dict[str, Any]:
 
 
 def of_changing(changing: Changing) -> dict[str, Any]:
-    """What became of the commands."""
+    """The report fields for the replayed commands."""
     return {
         "executed": changing.commands, "undone": changing.undone, "undone-commands": changing.errors,
         "split-transactions": changing.split,
@@ -69,7 +69,7 @@ def is_complete(report: dict[str, Any]) -> bool:
 
 
 def tell(report: dict[str, Any], *, as_json: bool) -> None:
-    """Print a report, for people or as JSON."""
+    """Print a report as text or JSON."""
     print(json.dumps(report) if as_json else "\n".join(_lines(report)))
 
 
@@ -81,37 +81,37 @@ def _lines(report: dict[str, Any]) -> Iterator[str]:
         for number, count in report["databases"].items():
             yield f"  database {number}: {count:,} keys"
         kinds = ", ".join(f"{count:,} {kind}" for kind, count in report["types"].items())
-        yield f"  {kinds or 'no keys'}; {report['expire']:,} expire"
+        yield f"  {kinds or 'no keys'}; {report['expire']:,} with a TTL"
     if report["over"]:
-        yield f"  {report['over']:,} more are left out: their time to live is over"
+        yield f"  {report['over']:,} expired keys skipped"
     if report["unselected"]:
         yield f"  {report['unselected']:,} keys are not selected"
     if report["skipped-module-metadata"]:
         yield f"  skipped module metadata: {', '.join(report['skipped-module-metadata'])}"
     if report["functions"]:
-        yield f"  libraries of functions: {report['functions']}"
+        yield f"  function libraries: {report['functions']}"
     if report["hashes-with-timed-fields"]:
         count = report["hashes-with-timed-fields"]
-        yield f"  of {count:,} hashes fields have times to live of their own: redraft has none, and these fields stay"
+        yield f"  {count:,} hashes have field TTLs, which redraft does not support; these fields will not expire"
     if report.get("commands"):
         yield f"{source}: {report['commands']:,} commands"
     if report.get("left-out-bytes"):
-        yield f"  its last {report['left-out-bytes']:,} bytes are left out: no whole command or transaction"
+        yield f"  its last {report['left-out-bytes']:,} bytes are skipped: incomplete command or transaction"
     if "brought" in report and report["written-by"]:
         rate = report["brought"] / max(report["seconds"], 0.1)
-        yield f"brought {report['brought']:,} keys in {report['seconds']} s, {rate:,.0f} a second"
+        yield f"imported {report['brought']:,} keys in {report['seconds']} s, {rate:,.0f} keys/s"
         if report["kept"]:
-            yield f"{report['kept']:,} were there, and were kept"
+            yield f"{report['kept']:,} existing keys were kept"
         yield from _named(report["refused"], "keys were refused", report["errors"])
     if report.get("executed"):
         yield f"executed {report['executed']:,} commands"
         if report["split-transactions"]:
-            yield f"{report['split-transactions']:,} of the changes were done by several shards, each for itself"
+            yield f"{report['split-transactions']:,} changes spanned several shards and were not applied atomically"
     for number, (there, here) in report.get("compared", {}).items():
         yield f"database {number}: the source has {there:,} keys, the target {here:,}"
         if there > here and report.get("cut-over"):
             yield "  a paused source still counts keys that have expired"
-    yield from _named(report.get("undone", 0), "commands were not done", report.get("undone-commands", []))
+    yield from _named(report.get("undone", 0), "commands failed", report.get("undone-commands", []))
     if report.get("expired-early"):
         yield f"{report['expired-early']:,} keys {SUSPECT}"
         yield from (f"  {name}" for name in report["expired-early-keys"])
@@ -123,5 +123,5 @@ def _lines(report: dict[str, Any]) -> Iterator[str]:
 
 def _named(count: int, what: str, errors: list[str]) -> Iterator[str]:
     if count:
-        yield f"{count:,} {what}{', the first of them' if count > len(errors) else ''}:"
+        yield f"{count:,} {what}{', including' if count > len(errors) else ''}:"
         yield from (f"  {error}" for error in errors)

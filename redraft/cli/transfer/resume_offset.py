@@ -1,8 +1,8 @@
-"""The position of an import that follows a running Redis, from which it resumes when it is started again.
+"""The replication position from which an interrupted live import resumes.
 
-The target keeps it: each shard has a *marker* key that is set together with the changes, in the same transaction
-(`change_lane`). So whatever dies, a shard has done exactly the changes up to the place that its key names. Every
-`NOTE_SECONDS` all markers are advanced, also those of shards that got no changes.
+The position is stored at the target: each shard has a *marker* key that is set in the same transaction as the changes
+(`replay_pipeline`). After any crash, a shard has therefore applied exactly the changes up to its marker. Every
+`NOTE_SECONDS` all markers are advanced, including those of idle shards.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ PARTIAL = b"partial=1"
 
 
 class Place(NamedTuple):
-    """A place between two changes of a source."""
+    """A position between two changes of a replication stream."""
 
     id: bytes
     """The source's replication id."""
     offset: int
     database: int
-    """The database that is selected at this place."""
+    """The database selected at this position."""
     failures: int = 0
-    """How many keys and commands before this place were not imported."""
+    """The number of keys and commands before this position that were not imported."""
     timed_hashes: int = 0
     """How many hashes of the snapshot had field TTLs."""
     earliest_ms: int = 0
@@ -38,7 +38,7 @@ class Place(NamedTuple):
     suspects: int = 0
 
     def encode(self, shards: Shards) -> bytes:
-        """Encode the place as the value of a marker key."""
+        """Encode the position as the value of a marker key."""
         encoded = b"%b %d %d %d" % (self.id, self.offset, self.database, shards.layout)
         return b"%b failures=%d timed-hashes=%d" % (encoded, self.failures, self.timed_hashes)
 
@@ -49,15 +49,15 @@ def expiry_fields(earliest_ms: int, suspects: int) -> bytes:
 
 
 def find(shards: Shards, name: bytes) -> list[Place]:
-    """How far each shard of the target is in an earlier import; nothing where there was none. Raises UserError."""
+    """Each shard's position in an earlier import; empty if there was none. Raises UserError."""
     places = []
     found = _read(shards, name)
     for each in found if any(found) else ():
         words = (each or b"").split()[1:]
         if words[3:4] != [b"%d" % shards.layout]:
             raise UserError(
-                "redraft: an earlier import cannot go on, since the target's slots have moved: empty the target, and"
-                " begin anew",
+                "redraft: the earlier import cannot be resumed because the target's slots have moved; empty the "
+                "target and start over",
                 exit_code=4,
             )
         if PARTIAL in words:
@@ -73,15 +73,15 @@ def find(shards: Shards, name: bytes) -> list[Place]:
 
 
 def see_that_it_has_ended(shards: Shards, name: bytes) -> None:
-    """Raises UserError while another process goes on with an import."""
+    """Raise UserError if another process is still running this import."""
     before = _read(shards, name)
     time.sleep(SILENT_SECONDS)
     if _read(shards, name) != before:
-        raise UserError("redraft: another process imports the same at this moment", exit_code=2)
+        raise UserError("redraft: another process is running the same import", exit_code=2)
 
 
 def _read(shards: Shards, name: bytes) -> list[bytes | None]:
-    """The value of each shard's marker: the number of the batch that has set it, and a place."""
+    """The value of each shard's marker: a batch number and a position."""
     found = []
     for index in range(shards.count):
         with shards.connect(index) as node:

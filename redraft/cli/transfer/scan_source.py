@@ -1,7 +1,7 @@
-"""A Redis that takes no replicas, as those of many hosts: its keys are asked for one by one.
+"""Reads a Redis key by key, for servers that refuse replication, as many hosted ones do.
 
-SCAN names them, DUMP and PEXPIRETIME (before Redis 7: PTTL) tell what each is. What is written meanwhile is brought as
-it was when its turn came, or missed: for a complete copy, stop the writers first.
+SCAN lists the keys; DUMP and PEXPIRETIME (PTTL before Redis 7) read them. This is not a point-in-time snapshot and can
+miss concurrent writes: for a complete copy, stop the writers first.
 """
 
 from __future__ import annotations
@@ -25,26 +25,26 @@ from redraft.shard.entry import pack
 
 KEYS_AT_ONCE = 200
 GONE_MS = -2
-"""PEXPIRETIME and PTTL of a key that is not there."""
+"""The reply of PEXPIRETIME and PTTL for a missing key."""
 
 
 class Scanned:
-    """The keys of one Redis."""
+    """An import source based on SCAN and DUMP."""
 
     def __init__(self, connect: Callable[[], NodeClient], counts: dict[int, int], selection: Selection) -> None:
-        """`counts` has how many keys there are, by database."""
+        """`counts` has the number of keys in each source database."""
         self._connect = connect
         self._counts = counts
         self._selection = selection
         self._looked_at = 0
-        self.found = Found(written_by="keys that were asked for one by one")
+        self.found = Found(written_by="keys read with SCAN")
 
     def part(self) -> float:
         """The fraction of the keys that has been scanned."""
         return min(1.0, self._looked_at / max(1, sum(self._counts.values())))
 
     def records(self) -> Iterator[tuple[int, Key | LargeKey | Library]]:
-        """All that is brought, and to which database. Raises UserError."""
+        """Yield each selected record with its target database. Raises UserError."""
         with self._connect() as node:
             yield from ((0, library) for library in self._libraries(node))
             for number in sorted(self._counts):
@@ -60,7 +60,7 @@ class Scanned:
 
     def _libraries(self, node: NodeClient) -> list[Library]:
         try:
-            # The seal of a newer Redis names a version that is refused here, though its libraries look the same.
+            # Rewrite the footer: a newer RDB version would be rejected, although the library format is the same.
             codes = functions.load(payload.seal(payload.unseal(node("FUNCTION", "DUMP"), any_version=True)))
         except RefusedError as error:
             if not int(read_info(node, "memory").get("number_of_libraries", 0)):

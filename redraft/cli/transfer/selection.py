@@ -1,4 +1,4 @@
-"""Which keys are brought, and to which databases."""
+"""Selects the keys to import, and maps source databases to target databases."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Selection:
         self._matchers = [glob.matcher(pattern.encode(errors="surrogateescape")) for pattern in patterns]
 
     def database(self, number: int) -> int | None:
-        """The target's database for one of the source; None if that is not selected."""
+        """The target database for a source database; None if it is not selected."""
         return self._databases.get(number) if self._databases else number
 
     def places(self) -> list[int]:
@@ -58,7 +58,7 @@ class Selection:
 
     @property
     def is_whole(self) -> bool:
-        """Whether everything is brought, and to where it was."""
+        """Whether all keys are selected and no database is remapped."""
         return not self._databases and self.matches is None
 
 
@@ -66,14 +66,14 @@ def add_selection(parser: argparse._ActionsContainer) -> None:
     """Add the options `--db` and `--match`."""
     parser.add_argument(
         "--db", type=_database, action="append", default=[], metavar="N[:M]",
-        help="only database N, and into M; may be given again",
+        help="only database N, optionally mapped to M; may be repeated",
     )  # fmt: skip
     parser.add_argument(
         "--match",
         action="append",
         default=[],
         metavar="PATTERN",
-        help="only keys that match, as in KEYS; may be given again",
+        help="only keys that match, as in KEYS; may be repeated",
     )
 
 

@@ -1,4 +1,4 @@
-"""The shards of a target: which one a key belongs to, and the way to each. A Redis has one."""
+"""Maps keys to the target's shards, and connects to their leaders. A Redis target counts as one shard."""
 
 from __future__ import annotations
 
@@ -14,56 +14,55 @@ from redraft.slots import in_ranges, key_slot
 
 
 class Shards:
-    """The target's shards as they were when this object was made. Slots that have moved since are reached all the same:
-    nodes pass on what is for others."""
+    """The target's shard map at construction time. Slots that migrate later remain reachable, because nodes forward
+    commands."""
 
     def __init__(self, reach: Reacher) -> None:
-        """Raises UserError."""
+        """Fetch the shard map. Raises UserError."""
         self._reach = reach
         with reach() as node:
             shards = _shards(node)
         self.numbers = [shard["id"] for shard in shards] or [0]
-        """The shards' ids; a single 0 where the target is no redraft."""
+        """The shard ids; [0] if the target is not redraft."""
         self._slots: list[int] = []
         """For each slot, the index of its shard in `numbers`; empty where there is only one shard."""
         if len(shards) > 1:
             found = {slot: index for index, shard in enumerate(shards) for slot in shard["slots"]}
             self._slots = [found.get(slot, 0) for slot in range(SLOT_COUNT)]
         self.layout = crc32(repr(self._slots).encode())
-        """A checksum of which shard has which slots."""
+        """A checksum of the slot assignment."""
 
     @property
     def count(self) -> int:
-        """How many there are."""
+        """The number of shards."""
         return len(self.numbers)
 
     def index_of(self, key: bytes) -> int:
-        """Which of them a key belongs to, from 0 on."""
+        """The zero-based index of a key's shard."""
         return self._slots[key_slot(key)] if self._slots else 0
 
     def key_in(self, index: int, name: bytes) -> bytes:
-        """A key of that name, with a hash tag that makes it one of a shard's."""
+        """Append a hash tag to `name` that places the key in the shard at `index`."""
         keys = (b"%b:{%d}" % (name, number) for number in range(1 << 30))
         return next(key for key in keys if self.index_of(key) == index)
 
     def connect(self, index: int) -> NodeClient:
-        """A connection to a shard's current leader, or to another node, which passes on what it is told. Raises
-        UserError."""
+        """Connect to a shard's leader, or failing that to a node that forwards to it. Raises UserError."""
         node = self._reach()
         shard = self.numbers[index]
-        with suppress(UserError):  # the leader is on its way to another node, or only reached by the others
+        with suppress(UserError):  # the leader is changing, or only its peers can reach it
             address = _leader_of(node, shard) if shard else ""
             if address:
                 leader = self._reach(address)
                 node.close()
                 node = leader
-        with suppress(RefusedError):  # by a Redis
+        with suppress(RefusedError):  # unsupported by Redis
             node("CLIENT", "ON-UNKNOWN-OUTCOME", "CLOSE")
         return node
 
 
 def _shards(node: NodeClient) -> list[dict[str, Any]]:
-    """The shards of a cluster of redraft, and the slots of each; none of what is no redraft."""
+    """The target's shards with their slots; empty if the target is not redraft."""
     try:
         found = maps(node("REDRAFT", "SHARDS"))
     except RefusedError:
@@ -72,7 +71,7 @@ def _shards(node: NodeClient) -> list[dict[str, Any]]:
 
 
 def _leader_of(node: NodeClient, shard: int) -> str:
-    """The address of the node that leads a shard; empty if that is the node that is asked, or nobody."""
+    """The address of a shard's leader; empty if it is the queried node or there is none."""
     leader = next((each["leader-id"] for each in maps(node("REDRAFT", "SHARDS")) if each["id"] == shard), 0)
     if not leader or leader == pairs(node("REDRAFT", "STATUS"))["node-id"]:
         return ""
@@ -80,14 +79,14 @@ def _leader_of(node: NodeClient, shard: int) -> str:
 
 
 def see_database(node: NodeClient, database: int) -> None:
-    """Select a database. Raises UserError where there is none of that number."""
+    """Select a database. Raises UserError if it does not exist."""
     try:
         node("SELECT", str(database))
     except RefusedError as error:
         if "out of range" not in str(error):
             raise
         raise UserError(
-            f"redraft: the target has no database {database}. Give its nodes more (the option databases), or say where"
-            f" the keys shall go, as in --db {database}:1",
+            f"redraft: the target has no database {database}. Increase its databases option, or remap the database, "
+            f"as in --db {database}:1",
             exit_code=2,
         ) from error

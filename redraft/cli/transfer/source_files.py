@@ -109,7 +109,7 @@ def _files(source: Path) -> list[Path]:
             if words and fields.get("type") != HISTORY:
                 files.insert(0 if fields.get("type") == BASE else len(files), source.parent / fields["file"])
     except (ValueError, KeyError) as error:
-        raise UserError(f"redraft: {source}: this is no manifest of append-only files: {error}") from error
+        raise UserError(f"redraft: {source}: not a valid AOF manifest: {error}") from error
     if not files:
         raise UserError(f"redraft: {source}: the manifest names no file")
     return files

@@ -1,6 +1,6 @@
-"""A queue of bytes on disk, for changes that arrive faster than they are executed.
+"""An on-disk byte queue for changes that arrive faster than they are applied.
 
-One thread writes and another reads. What was read is deleted, a file of `PIECE_BYTES` at a time.
+One thread writes and another reads. Data is stored in files of about `PIECE_BYTES`, each deleted once it has been read.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ PIECE_BYTES = 64 << 20
 
 
 class Spool:
-    """A queue of bytes."""
+    """A thread-safe FIFO of bytes, backed by files."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -23,9 +23,9 @@ class Spool:
         self._begin_piece()
         self._reading = self._pieces[0].open("rb")
         self.written = 0
-        """Bytes that ever went in."""
+        """Total bytes written."""
         self.taken = 0
-        """Bytes that ever came out."""
+        """Total bytes read."""
 
     def _begin_piece(self) -> None:
         path = self._directory / f"changes-{self._made}"
@@ -34,7 +34,7 @@ class Spool:
         self._pieces.append(path)
 
     def write(self, data: bytes) -> None:
-        """Put bytes in. Raises OSError; `written` tells how many are in: a disk that gets full takes some."""
+        """Append data. Raises OSError; `written` stays accurate after a partial write to a full disk."""
         with self._changed:
             left = memoryview(data)
             while left:
@@ -47,7 +47,7 @@ class Spool:
             self._changed.notify()
 
     def read(self, count: int) -> bytes:
-        """At most so many bytes; none if none are there now. Raises OSError."""
+        """Read up to `count` bytes without waiting for the writer. Raises OSError."""
         with self._changed:
             data = self._reading.read(count)
             if not data and len(self._pieces) > 1:
@@ -59,13 +59,13 @@ class Spool:
             return data
 
     def wait(self, seconds: float) -> None:
-        """Wait until something is there, but no longer than so."""
+        """Wait up to `seconds` for unread data."""
         with self._changed:
             if self.written == self.taken:
                 self._changed.wait(seconds)
 
     def close(self) -> None:
-        """Nothing more is written or read."""
+        """Close the spool's files."""
         with self._changed:
             self._writing.close()
             self._reading.close()

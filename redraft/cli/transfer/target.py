@@ -1,6 +1,6 @@
-"""Where data is brought to: a node, or a cluster, each of whose shards is written to by way of its leader.
+"""The target of an import, with one pipeline to each shard's leader.
 
-All is one thread's work: whoever gives a command to a lane that is full waits here, and meanwhile all lanes are served.
+All I/O runs in the caller's thread: while it waits for a full pipeline, every pipeline is serviced.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ from redraft.cli.transfer.shards import Shards
 from redraft.errors import UserError
 
 SILENCE_SECONDS = 60.0
-"""A connection that brings no answer for so long is given up."""
+"""A connection is reopened if no reply arrives for this long."""
 PATIENCE_SECONDS = 120.0
 """The import gives up when it reaches no node for this long."""
 PAUSE_SECONDS = 0.5
-"""Between two attempts to connect."""
+"""The delay between connection attempts."""
 
 
 class Target:
-    """The lanes to a node or a cluster."""
+    """The pipelines to a node or cluster."""
 
     def __init__(self, shards: Shards, listener: Listener, tell: Callable[[str], None]) -> None:
-        """`tell` says a sentence to the person who waits."""
+        """`tell` prints a status message for the user."""
         self._shards = shards
         self._tell = tell
         self.lanes = [Lane(partial(self._connect, index), listener) for index in range(shards.count)]
@@ -37,28 +37,28 @@ class Target:
         return self._shards.connect(index).detach()
 
     def lane_of(self, key: bytes) -> Lane:
-        """The lane that what concerns a key goes over."""
+        """The pipeline to a key's shard."""
         return self.lanes[self._shards.index_of(key)]
 
     def make_room(self, lane: Lane) -> None:
-        """Wait until a lane takes more. Raises UserError when no node is reached any more."""
+        """Wait until a pipeline is no longer full. Raises UserError if the target stays unreachable."""
         while lane.is_full:
             self._serve()
 
     def finish(self) -> None:
-        """Wait until all is answered. Raises UserError."""
+        """Send all batches and wait for their replies. Raises UserError."""
         for lane in self.lanes:
             lane.close_batches()
         while not all(lane.is_idle for lane in self.lanes):
             self._serve()
 
     def close(self) -> None:
-        """Hang up."""
+        """Close all connections."""
         for lane in self.lanes:
             lane.hang_up()
 
     def _serve(self) -> None:
-        """Send and receive for a moment, and open what is not open. Raises UserError."""
+        """Open missing connections and run one round of I/O. Raises UserError."""
         busy = [lane for lane in self.lanes if not lane.is_idle]
         for lane in busy:
             if lane.socket is None:
@@ -87,9 +87,10 @@ class Target:
             self._on_lost(lane, str(error).removeprefix("redraft: "))
 
     def _on_lost(self, lane: Lane, why: str) -> None:
-        """A lane is opened anew after a pause, unless that has not helped for long. Raises UserError."""
+        """Close a failed connection and pause before the retry. Raises UserError after `PATIENCE_SECONDS` without
+        progress."""
         lane.hang_up()
         if time.monotonic() - lane.advanced_at > PATIENCE_SECONDS:
-            raise UserError(f"redraft: the target does not answer any more: {why}", exit_code=NO_ANSWER)
-        self._tell(f"the connection is made anew: {why}")
+            raise UserError(f"redraft: the target is unreachable: {why}", exit_code=NO_ANSWER)
+        self._tell(f"reconnecting to the target: {why}")
         time.sleep(PAUSE_SECONDS)

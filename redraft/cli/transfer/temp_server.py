@@ -1,4 +1,4 @@
-"""A node's directory, served to this process alone for as long as it is read."""
+"""Runs a temporary private server on a restored directory, so that its keys can be read."""
 
 from __future__ import annotations
 
@@ -52,4 +52,4 @@ def _address(printed: Iterator[str]) -> str:
     for line in printed:
         if found := _READY.search(line):
             return found[1]
-    raise UserError(f"redraft: what was restored cannot be read: {line.strip()}")
+    raise UserError(f"redraft: cannot start a server on the restored data: {line.strip()}")
