@@ -12,6 +12,7 @@ from collections.abc import Callable
 from importlib import import_module
 
 from redraft import __version__
+from redraft.cli.commands import MODULES
 from redraft.cli.common.redaction import redact_arguments
 from redraft.errors import RedraftError, UserError
 
@@ -48,27 +49,6 @@ usage: redraft COMMAND [ARGUMENT ...]
   redraft --version
   redraft --help
 """
-
-MODULES = {
-    "completion": "completion",
-    "check": "check",
-    "top": "top",
-    "changes": "changes",
-    "backup": "backup",
-    "restore": "restore",
-    "cluster": "create",
-    "server": "server",
-    "local": "local",
-    "log": "log_dump",
-    "export": "export_data",
-    "image": "image_dump",
-    "import": "import_data",
-    "recover": "recover",
-    "repair": "repair",
-}
-"""The module of each subcommand, imported on demand so that `redraft status` does not load the server. Subcommands that
-are not listed are in `cluster.COMMANDS`."""
-
 
 HELP = ("-h", "--help", "help")
 LISTINGS = ("log", "image", "changes", "completion", "status", "members", "shards", "table", "diff", "moves")

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
+from redraft.cli.commands import MODULES
 from redraft.cli.commands.cluster import COMMANDS
-from redraft.cli.main import MODULES
 from redraft.common.addresses import split_address
 from redraft.errors import UserError
 from redraft.server.recovery.restore import require_empty
@@ -37,7 +37,7 @@ MISTAKES = [
     (("members", "--node-address", "127.0.0.1:72638"), "'127.0.0.1:72638' is not HOST:PORT"),
     (("status", "--node-address", "localhost:"), "'localhost:' is not HOST:PORT"),
     (("status", "--node-address", "7001"), "'7001' is not HOST:PORT"),
-    (("restart",), "there is no command 'restart'"),
+    (("restart",), "unknown command 'restart'"),
 ]
 
 
@@ -74,7 +74,7 @@ def test_what_is_no_address(address: str) -> None:
 def test_a_time_that_is_none_is_refused_with_one_that_is(redraft: Callable[..., Any], tmp_path: Path) -> None:
     done = redraft("restore", "--from", tmp_path, "--dir", tmp_path / "new", "--at", "yesterday")
     assert done.status == 2
-    assert "'yesterday' is no time: say it as in '2026-" in done.err
+    assert "'yesterday' is not a valid time: use '2026-" in done.err
 
 
 def test_addresses() -> None:
@@ -95,7 +95,7 @@ VERBS = {"cluster": ["create"], "check": ["perf"], "log": ["dump"], "image": ["d
     "name", [" ".join((each, verb)).strip() for each in (*MODULES, *COMMANDS) for verb in VERBS.get(each, [""])]
 )
 def test_the_help_of_each_command_has_an_example(redraft: Callable[..., Any], name: str) -> None:
-    text, _, examples = redraft(*name.split(), "--help").out.partition("\nfor example:\n")
+    text, _, examples = redraft(*name.split(), "--help").out.partition("\nexamples:\n")
     first = examples.splitlines()[0]
     assert first.startswith(f"  redraft {name}")
     assert [word for word in first.split() if word.startswith("-") and word not in text] == []

@@ -241,7 +241,7 @@ class Upkeep:
             (covered,) = coverage(self._store, [newest])
             chain.backup, chain.covered, chain.needs_scan = newest, None if covered.problems else covered, False
             if covered.problems:
-                raise GapError(f"redraft: backup {newest.name} is damaged: {covered.problems[0]}")
+                raise GapError(f"redraft: backup {newest.name} is corrupt: {covered.problems[0]}")
 
     def _take(self, chain: _Chain | None) -> Backup:
         """Take a backup. It is finished even if its chain breaks meanwhile: the images alone can be restored."""

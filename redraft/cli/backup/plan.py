@@ -63,7 +63,7 @@ def plan_restore(store: Store, name: str = "", at_ms: int | None = None, *, part
     lines = [] if at_ms is None else [f"{moment(at_ms)} cannot be restored for all shards"]
     if not usable:
         lines.append(f"the oldest backup is from {moment(named[0].time_ms())}, after the requested time")
-    lines += [f"backup {each.backup.name} is damaged: {'; '.join(each.problems)}" for each in rejected if each.problems]
+    lines += [f"backup {each.backup.name} is corrupt: {'; '.join(each.problems)}" for each in rejected if each.problems]
     ruined = [each.backup for each in rejected if each.damaged_files]
     lines += _nearest(list(_coverage_of(store, backups, [each for each in named if each not in ruined])), at_ms)
     raise UserError("redraft: " + "\n".join(lines + [PARTIAL_ADVICE] * bool(salvage)))

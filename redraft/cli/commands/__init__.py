@@ -1,1 +1,21 @@
-"""The subcommands of `redraft`."""
+"""The subcommands of `redraft`. Each module in `MODULES` provides `run(arguments)` and `build_parser()`."""
+
+MODULES = {
+    "completion": "completion",
+    "check": "check",
+    "top": "top",
+    "changes": "changes",
+    "backup": "backup",
+    "restore": "restore",
+    "cluster": "create",
+    "server": "server",
+    "local": "local",
+    "log": "log_dump",
+    "export": "export_data",
+    "image": "image_dump",
+    "import": "import_data",
+    "recover": "recover",
+    "repair": "repair",
+}
+"""The module of each subcommand, imported on demand so that `redraft status` does not load the server. Subcommands that
+are not listed are in `cluster.COMMANDS`."""

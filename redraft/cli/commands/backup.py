@@ -19,22 +19,23 @@ from redraft.cli.backup.coverage import Coverage, coverage
 from redraft.cli.backup.records import Backup
 from redraft.cli.backup.source import Source
 from redraft.cli.backup.store import opened
-from redraft.cli.commands.slots import size
 from redraft.cli.common.client import Reacher, add_node_options, tls_of
 from redraft.cli.common.offline import moment
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.progress import ProgressLine, bar
+from redraft.cli.common.tables import size
 from redraft.errors import UserError
 
 DEFAULT_HOURS = 24
+VERBS = {
+    "list": "List the backups and the times that each can restore.",
+    "verify": "Check every file and log entry that the backups need.",
+}
+"""These have standalone parsers: as subparsers they would require `--to`."""
 
 
-def run(words: list[str]) -> int:
-    """Run `redraft backup` and return the exit status. Raises UserError, StorageError."""
-    if words[:1] == ["list"]:
-        return _list(words[1:])
-    if words[:1] == ["verify"]:
-        return _verify(words[1:])
+def build_parser() -> Parser:
+    """The argument parser of `redraft backup`."""
     parser = Parser(
         prog="redraft backup",
         description=(
@@ -64,6 +65,16 @@ def run(words: list[str]) -> int:
     )  # fmt: skip
     add_node_options(parser)
     parser.add_argument("--json", action="store_true", help="print one JSON object per backup")
+    return parser
+
+
+def run(words: list[str]) -> int:
+    """Run `redraft backup` and return the exit status. Raises UserError, StorageError."""
+    if words[:1] == ["list"]:
+        return _list(words[1:])
+    if words[:1] == ["verify"]:
+        return _verify(words[1:])
+    parser = build_parser()
     options = parser.parse_args(words)
     if options.every is not None and not options.follow:
         parser.error("--every needs --follow")
@@ -140,8 +151,11 @@ def _told(backup: Backup) -> dict[str, Any]:
     }
 
 
-def _parser(verb: str, text: str) -> argparse.ArgumentParser:
-    parser = Parser(prog=f"redraft backup {verb}", description=text, examples=(f"redraft backup {verb} backups",))
+def build_verb_parser(verb: str) -> Parser:
+    """The argument parser of one of `VERBS`."""
+    parser = Parser(
+        prog=f"redraft backup {verb}", description=VERBS[verb], examples=(f"redraft backup {verb} backups",)
+    )
     parser.add_argument("dir", help="the backup directory, or s3://BUCKET[/PREFIX]")
     parser.add_argument("--json", action="store_true", help="print one JSON object per backup")
     return parser
@@ -179,7 +193,7 @@ def _range(covered: Coverage) -> str:
 
 
 def _list(words: list[str]) -> int:
-    options = _parser("list", "List the backups and the times that each can restore.").parse_args(words)
+    options = build_verb_parser("list").parse_args(words)
     found, _ = _inspect(options.dir, checksums=False)
     for covered in found:
         backup, count = covered.backup, len(covered.copies)
@@ -188,14 +202,14 @@ def _list(words: list[str]) -> int:
             continue
         print(f"{backup.name}  {size(backup.size()):>9}  {count} shard{'s' * (count > 1)}  {_range(covered)}")
         for problem in covered.problems:
-            print(f"redraft: backup {backup.name} is damaged: {problem}", file=sys.stderr)
+            print(f"redraft: backup {backup.name} is corrupt: {problem}", file=sys.stderr)
     if not found:
         print(f"redraft: there is no backup in {options.dir}", file=sys.stderr)
     return 0
 
 
 def _verify(words: list[str]) -> int:
-    options = _parser("verify", "Check every file and log entry that the backups need.").parse_args(words)
+    options = build_verb_parser("verify").parse_args(words)
     found, corrupt = _inspect(options.dir, checksums=True)
     if not found:
         raise UserError(f"redraft: there is no backup in {options.dir}")
@@ -210,5 +224,5 @@ def _verify(words: list[str]) -> int:
         if not covered.backup.chain:
             print(f"redraft: backup {name} was {legacy.CAVEAT}", file=sys.stderr)
     if any(covered.damaged_files for covered in found):
-        print("redraft: delete the damaged files: the next backup copies them again", file=sys.stderr)
+        print("redraft: delete the corrupt files: the next backup copies them again", file=sys.stderr)
     return int(bool(corrupt) or any(covered.problems for covered in found))

@@ -36,8 +36,8 @@ AGAIN_SECONDS = 0.5
 """The delay between connection attempts."""
 
 
-def run(arguments: list[str]) -> int:
-    """Run `redraft changes` and return the exit status. Raises UserError."""
+def build_parser() -> Parser:
+    """The argument parser of `redraft changes`."""
     parser = Parser(
         prog="redraft changes",
         description="Print a shard's committed writes in order.",
@@ -50,6 +50,12 @@ def run(arguments: list[str]) -> int:
     parser.add_argument("--follow", "-f", action="store_true", help="keep printing new writes until Ctrl-C")
     add_node_options(parser)
     parser.add_argument("--json", action="store_true", help="print one JSON object per line")
+    return parser
+
+
+def run(arguments: list[str]) -> int:
+    """Run `redraft changes` and return the exit status. Raises UserError."""
+    parser = build_parser()
     options = parser.parse_args(arguments)
     reach = Reacher(options.node_address, options.password, tls_of(parser, options))
     with _reach_replica(reach, options.shard) as first_node:

@@ -25,8 +25,8 @@ SLOW_MS = 100.0
 SLOW_FSYNC_MS = 10.0
 
 
-def run(words: list[str]) -> int:
-    """Run `redraft check` and return the exit status. Raises UserError."""
+def build_parser() -> Parser:
+    """The argument parser of `redraft check`."""
     parser = Parser(
         prog="redraft check",
         description="Measure the write performance of a running cluster.",
@@ -36,6 +36,12 @@ def run(words: list[str]) -> int:
     parser.add_argument("--clients", type=int, default=50, help="concurrent clients (default: %(default)s)")
     parser.add_argument("--seconds", type=duration, default=5.0, help="the duration of the test (default: %(default)s)")
     add_node_options(parser)
+    return parser
+
+
+def run(words: list[str]) -> int:
+    """Run `redraft check` and return the exit status. Raises UserError."""
+    parser = build_parser()
     options = parser.parse_args(words)
     if options.clients < 1:
         parser.error("--clients must be at least 1")

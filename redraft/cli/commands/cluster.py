@@ -39,9 +39,9 @@ from redraft.cli.common.client import (
     RefusedError,
     Tls,
     add_node_options,
+    connect_any,
     hide_unresolved,
     pairs,
-    reach,
     tls_of,
 )
 from redraft.cli.common.health_check import NO_LEADER, NO_MAJORITY, STATUSES, Survey, members, survey, survey_here
@@ -103,8 +103,8 @@ EXAMPLES = {
 """Help examples. Other subcommands use their bare name."""
 
 
-def run(name: str, words: list[str]) -> int:
-    """Run the subcommand `name` and return the exit status. Raises UserError."""
+def build_parser(name: str) -> Parser:
+    """The argument parser of one of `COMMANDS`."""
     parser = Parser(
         prog=f"redraft {name}", description=COMMANDS[name], examples=(f"redraft {EXAMPLES.get(name, name)}",)
     )
@@ -153,6 +153,12 @@ def run(name: str, words: list[str]) -> int:
         parser.add_argument("version", type=int, nargs="?", help="the version to show (default: the newest)")
     add_node_options(parser)
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
+    return parser
+
+
+def run(name: str, words: list[str]) -> int:
+    """Run the subcommand `name` and return the exit status. Raises UserError."""
+    parser = build_parser(name)
     options = parser.parse_args(words)
     _check_options(parser, name, options)
     tls = tls_of(parser, options)
@@ -319,7 +325,7 @@ def _health(options: argparse.Namespace, tls: Tls | None) -> int:
     """Print the cluster's health and return the matching exit status."""
     try:
         with hide_unresolved():
-            node = reach(options.node_address, options.password, tls)
+            node = connect_any(options.node_address, options.password, tls)
         with node:
             seen = survey_here(node) if options.here else _survey(node, tls)
         nodes, state, wrong, line = seen.nodes, seen.state, seen.wrong, seen.in_a_line()

@@ -1,63 +1,67 @@
-"""`redraft completion bash|zsh|fish`: a script for a shell, which then completes commands and the server's options.
-
-echo 'eval "$(redraft completion bash)"' >> ~/.bashrc
-"""
+"""`redraft completion bash|zsh|fish`: generate a completion script from the subcommands' argument parsers."""
 
 from __future__ import annotations
 
-from redraft.cli.commands import cluster
-from redraft.cli.common.parser import Parser
-from redraft.config.options import OPTIONS
+import argparse
+from importlib import import_module
 
-BASH = """\
-_redraft() {
-  local word=${COMP_WORDS[COMP_CWORD]} words=""
-  if [ "$COMP_CWORD" = 1 ]; then
-    words="@COMMANDS@"
-  elif [ "${COMP_WORDS[1]}" = server ]; then
-    words="@OPTIONS@"
-  else
-    case ${COMP_WORDS[1]} in
-      log|image|repair|recover|local|restore|cluster|completion) words="--help" ;;
-      top|check) words="--node-address --password --tls --help" ;;
-      *) words="--node-address --password --tls --json --help" ;;
-    esac
-  fi
-  COMPREPLY=($(compgen -W "$words" -- "$word"))
-}
-complete -o default -F _redraft redraft
-"""
-FISH = """\
-complete -c redraft -n __fish_use_subcommand -f -a "@COMMANDS@"
-for option in @NAMES@
-  complete -c redraft -n "__fish_seen_subcommand_from server" -l $option
-end
-"""
-SCRIPTS = {"bash": BASH, "zsh": f"autoload -U +X bashcompinit && bashcompinit\n{BASH}", "fish": FISH}
+import shtab
+
+from redraft.cli.commands import MODULES, backup, cluster
+from redraft.cli.common.parser import Parser
+
+SHELLS = ("bash", "zsh", "fish")
+PATH_SUFFIXES = ("dir", "file", "source", "socket", "archive_log")
+"""An argument takes a path if its name or metavar ends with one of these."""
+
+
+def build_parser() -> Parser:
+    """The argument parser of `redraft completion`."""
+    parser = Parser(
+        prog="redraft completion",
+        description="Print a shell completion script.",
+        examples=(
+            "redraft completion bash > /etc/bash_completion.d/redraft",
+            'eval "$(redraft completion zsh)"  # in ~/.zshrc, after compinit',
+            "redraft completion fish > ~/.config/fish/completions/redraft.fish",
+        ),
+    )
+    parser.add_argument("shell", choices=SHELLS)
+    return parser
 
 
 def run(words: list[str]) -> int:
     """Run `redraft completion` and return the exit status."""
-    from redraft.cli.main import MODULES
-
-    parser = Parser(
-        prog="redraft completion",
-        description="What a shell completes words by.",
-        examples=(
-            "redraft completion bash > /etc/bash_completion.d/redraft",
-            "redraft completion fish > ~/.config/fish/completions/redraft.fish",
-        ),
-    )
-    parser.add_argument("shell", choices=SCRIPTS)
-    shell = parser.parse_args(words).shell
-    names = [option.name for option in OPTIONS]
-    filled = {
-        "@COMMANDS@": " ".join(sorted({*MODULES, *cluster.COMMANDS})),
-        "@OPTIONS@": " ".join(f"--{name}" for name in names),
-        "@NAMES@": " ".join(names),
-    }
-    script = SCRIPTS[shell]
-    for mark, text in filled.items():
-        script = script.replace(mark, text)
-    print(script, end="")
+    shell = build_parser().parse_args(words).shell
+    print(shtab.complete(_command_tree(), shell))
     return 0
+
+
+def _command_tree() -> argparse.ArgumentParser:
+    """Combine all parsers into one. `main` does not use it, because building it imports every subcommand."""
+    parsers = {name: import_module(f"redraft.cli.commands.{module}").build_parser() for name, module in MODULES.items()}
+    parsers |= {name: cluster.build_parser(name) for name in cluster.COMMANDS}
+    _add_subcommands(parsers["backup"], {verb: backup.build_verb_parser(verb) for verb in backup.VERBS})
+    root = argparse.ArgumentParser(prog="redraft")
+    root.add_argument("--version", action="store_true", help="print the version")
+    _add_subcommands(root, parsers)
+    _mark_paths(root)
+    return root
+
+
+def _add_subcommands(parent: argparse.ArgumentParser, parsers: dict[str, Parser]) -> None:
+    subcommands = parent.add_subparsers(parser_class=argparse.ArgumentParser)
+    for name, parser in sorted(parsers.items()):
+        summary = (parser.description or name).split(". ")[0].rstrip(".")
+        subcommands.add_parser(name, parents=[parser], add_help=False, help=summary, description=summary)
+
+
+def _mark_paths(parser: argparse.ArgumentParser) -> None:
+    """Enable file name completion for the path arguments of a parser and its subparsers."""
+    for action in parser._actions:
+        if isinstance(action.choices, dict):
+            for choice in action.choices.values():
+                if isinstance(choice, argparse.ArgumentParser):
+                    _mark_paths(choice)
+        elif any(str(name).lower().endswith(PATH_SUFFIXES) for name in (action.dest, action.metavar)):
+            vars(action)["complete"] = shtab.FILE

@@ -19,8 +19,8 @@ from redraft.cli.common.client import (
     RefusedError,
     Tls,
     add_access_options,
+    connect_any,
     maps,
-    reach,
     tls_of,
 )
 from redraft.cli.common.parser import Parser
@@ -37,8 +37,8 @@ STARTING_SECONDS = 30.0
 two busy cores can take more than ten seconds."""
 
 
-def run(words: list[str]) -> int:
-    """Run `redraft cluster` and return the exit status. Raises UserError."""
+def build_parser() -> Parser:
+    """The argument parser of `redraft cluster`."""
     parser = Parser(
         prog="redraft cluster",
         description="Bootstrap a cluster from nodes started with --await-cluster.",
@@ -50,7 +50,7 @@ def run(words: list[str]) -> int:
         nargs="+",
         action=NodeAddresses,
         metavar="HOST:PORT",
-        help=("the addresses at which the nodes reach each other"),
+        help="the addresses at which the nodes reach each other",
     )
     parser.add_argument("--shards", type=int, default=1, help="the number of shards (default: 1)")
     parser.add_argument(
@@ -58,6 +58,12 @@ def run(words: list[str]) -> int:
     )
     add_access_options(parser)
     parser.add_argument("--json", action="store_true", help="print the result as JSON")
+    return parser
+
+
+def run(words: list[str]) -> int:
+    """Run `redraft cluster` and return the exit status. Raises UserError."""
+    parser = build_parser()
     options = parser.parse_args(words)
     replicas = DEFAULT_REPLICAS if options.replicas is None else options.replicas
     if not 1 <= options.shards <= MOST_SHARDS or not 1 <= replicas <= MOST_REPLICAS:
@@ -132,7 +138,7 @@ def _wait_for_node(address: str, password: str, tls: Tls | None) -> NodeClient:
     line = ProgressLine()
     while True:
         try:
-            return reach(address, password, tls)
+            return connect_any(address, password, tls)
         except UserError as error:
             if error.exit_code != NO_ANSWER or isinstance(error, MismatchError) or time.monotonic() > deadline:
                 raise

@@ -11,7 +11,6 @@ import sys
 import time
 from typing import Any
 
-from redraft.cli.commands.slots import size
 from redraft.cli.common.client import (
     LOOK_SECONDS,
     NO_ANSWER,
@@ -26,6 +25,7 @@ from redraft.cli.common.client import (
 from redraft.cli.common.output_file import output_path, replacing
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.progress import ProgressLine
+from redraft.cli.common.tables import size
 from redraft.cli.common.versions import require_sharding
 from redraft.cli.transfer import report
 from redraft.cli.transfer.eof_marker import CopyEnd
@@ -47,8 +47,8 @@ _MOVED = (
 )
 
 
-def run(words: list[str]) -> int:
-    """Run `redraft export` and return the exit status. Raises UserError."""
+def build_parser() -> Parser:
+    """The argument parser of `redraft export`."""
     parser = Parser(
         prog="redraft export", description="Export all data to an RDB file that Redis 7.0 can load.",
         examples=("redraft export --rdb dump.rdb -a localhost:7001",),
@@ -56,6 +56,12 @@ def run(words: list[str]) -> int:
     parser.add_argument("--rdb", required=True, metavar="FILE", help="the output file")
     add_node_options(parser)
     parser.add_argument("--json", action="store_true", help="print the report as JSON")
+    return parser
+
+
+def run(words: list[str]) -> int:
+    """Run `redraft export` and return the exit status. Raises UserError."""
+    parser = build_parser()
     options = parser.parse_args(words)
     path = output_path(options.rdb)
     tls = tls_of(parser, options)

@@ -41,8 +41,8 @@ from redraft.values import codec
 from redraft.values.value import AnyValue
 
 
-def run(arguments: list[str]) -> int:
-    """Run `redraft image` and return the exit status. Raises UserError, StorageError."""
+def build_parser() -> Parser:
+    """The argument parser of `redraft image`."""
     parser = Parser(
         prog="redraft image",
         description="Inspect the on-disk data of a stopped node.",
@@ -62,6 +62,12 @@ def run(arguments: list[str]) -> int:
     dump.add_argument("--values", action="store_true", help="print the values")
     dump.add_argument("--payloads", action="store_true", help="print DUMP payloads in hex, for RESTORE")
     dump.add_argument("--json", action="store_true", help="print one JSON object per line")
+    return parser
+
+
+def run(arguments: list[str]) -> int:
+    """Run `redraft image` and return the exit status. Raises UserError, StorageError."""
+    parser = build_parser()
     options = parser.parse_args(arguments)
     with opened(options.dir) as directory:
         return _Dump(options, directory).run()

@@ -37,7 +37,8 @@ TLS_OPTIONS = ("source_cacert", "source_cert", "source_key")
 LIVE_OPTIONS = ("cut_over", "scan", "source_user", "source_password", "spool", *TLS_OPTIONS)
 
 
-def _parser() -> Parser:
+def build_parser() -> Parser:
+    """The argument parser of `redraft import`."""
     parser = Parser(
         prog="redraft import", description="Copy data from Redis or Valkey into a running node or cluster.",
         examples=(
@@ -74,7 +75,7 @@ def _parser() -> Parser:
         "--source-password",
         default="",
         metavar="PASSWORD",
-        help=(f"the source's password; prefer setting {SOURCE_PASSWORD}"),
+        help=f"the source's password; prefer setting {SOURCE_PASSWORD}",
     )
     for name in ("cacert", "cert", "key"):
         live.add_argument(f"--source-{name}", default="", metavar="FILE", help=f"as --{name}, for rediss://")
@@ -119,7 +120,7 @@ def _interrupted_by(number: signal.Signals) -> Iterator[None]:
 
 def _import(words: list[str]) -> tuple[dict[str, Any], bool]:
     """Import, and return the report and whether to print it as JSON. Raises UserError."""
-    parser = _parser()
+    parser = build_parser()
     options = parser.parse_args(words)
     if not options.source:
         parser.error("SOURCE is empty")

@@ -47,8 +47,8 @@ class Plan(msgspec.Struct, frozen=True):
     """The nodes' cluster-secret; empty if they join a cluster, which has its own."""
 
 
-def run(arguments: list[str]) -> int:
-    """Run the nodes until stopped, and return the exit status. Raises UserError, StorageError."""
+def build_parser() -> Parser:
+    """The argument parser of `redraft local`."""
     parser = Parser(
         prog="redraft local",
         description="Run a cluster on this machine. Reuse the directory to restart the same cluster.",
@@ -65,6 +65,12 @@ def run(arguments: list[str]) -> int:
         ),
     )  # fmt: skip
     parser.add_argument("options", nargs="*", metavar="-- OPTION", help="options of `redraft server` for every node")
+    return parser
+
+
+def run(arguments: list[str]) -> int:
+    """Run the nodes until stopped, and return the exit status. Raises UserError, StorageError."""
+    parser = build_parser()
     options = parser.parse_args(arguments)
     settings = _settings(options.options)
     path = Path(options.dir)

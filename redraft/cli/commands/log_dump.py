@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import argparse
 import sys
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 
@@ -27,16 +27,12 @@ from redraft.cli.common.offline import (
 )
 from redraft.cli.common.parser import Parser
 from redraft.cluster.descriptions import change_in_words
-from redraft.cluster.metadata_group import Proposal, decode_proposal
-from redraft.errors import DamagedDataError, UserError
-from redraft.ids import CONFIG_GROUP, GroupId, Index, Term
+from redraft.errors import UserError
 from redraft.keyspace import bulk
-from redraft.raft.errors import RaftError
-from redraft.raft.membership import ChangeKind, ConfChange, decode_change
-from redraft.raft.messages import Entry, EntryKind
+from redraft.raft.membership import ChangeKind
 from redraft.resp.quoting import quoted
-from redraft.shard import entry as entries
-from redraft.shard.entry import EntryHeader, LoggedCommand
+from redraft.server.recovery.entry_decoding import Shown, decoded
+from redraft.shard.entry import LoggedCommand
 from redraft.storage.log_reader import LAST_NUMBER, GroupState, Hole, LogReader
 from redraft.storage.stopped import StoppedDirectory
 
@@ -52,22 +48,8 @@ KINDS = {
 }
 
 
-class Shown(NamedTuple):
-    """A decoded log entry, or a range of unreadable entries."""
-
-    kind: str
-    first: Index
-    last: Index
-    term: Term | None = None
-    header: EntryHeader | None = None
-    commands: list[LoggedCommand] = []
-    change: ConfChange | None = None
-    proposal: Proposal | None = None
-    damage: str = ""
-
-
-def run(arguments: list[str]) -> int:
-    """Run `redraft log` and return the exit status. Raises UserError, StorageError."""
+def build_parser() -> Parser:
+    """The argument parser of `redraft log`."""
     parser = Parser(
         prog="redraft log",
         description=("Inspect the Raft log of a stopped node."),
@@ -87,11 +69,17 @@ def run(arguments: list[str]) -> int:
         "--from", dest="first", type=non_negative, default=0, metavar="INDEX", help="the first entry to show"
     )
     dump.add_argument(
-        "--to", dest="last", type=non_negative, default=LAST_NUMBER, metavar="INDEX", help=("the last entry to show")
+        "--to", dest="last", type=non_negative, default=LAST_NUMBER, metavar="INDEX", help="the last entry to show"
     )
     dump.add_argument("--kind", action="append", choices=KINDS, help="only entries of this kind (may be repeated)")
     dump.add_argument("--limit", type=non_negative, help="the maximum number of entries to print")
     dump.add_argument("--json", action="store_true", help="print one JSON object per line")
+    return parser
+
+
+def run(arguments: list[str]) -> int:
+    """Run `redraft log` and return the exit status. Raises UserError, StorageError."""
+    parser = build_parser()
     options = parser.parse_args(arguments)
     if options.first > options.last:
         parser.error("--from must not be greater than --to")
@@ -174,31 +162,6 @@ class _Dump:
                 _print_json(state, shown)
             else:
                 _print_human(shown)
-
-
-def decoded(group: GroupId, entry: Entry) -> Shown:
-    """Decode an entry. A corrupt one is returned with the kind "damaged"."""
-    shown = Shown("empty", entry.index, entry.index, entry.term)
-    try:
-        if entry.kind is EntryKind.NOOP:
-            return shown._replace(kind="no-op")
-        if entry.kind is EntryKind.CHANGE:
-            return shown._replace(kind="change", change=decode_change(entry.data))
-        if not entry.data:
-            return shown
-        if group == CONFIG_GROUP:
-            return shown._replace(kind="table", proposal=decode_proposal(entry.data))
-        commands = list(entries.commands(entry.data))
-        return shown._replace(kind=_kind(commands), header=entries.header(entry.data), commands=commands)
-    except (DamagedDataError, RaftError) as error:
-        return shown._replace(kind="damaged", damage=str(error))
-
-
-def _kind(commands: list[LoggedCommand]) -> str:
-    names = {b" ".join(command.argv[:2]).upper() for command in commands}
-    if names == {b"REDRAFT REAP"}:
-        return "reap"
-    return "internal" if names and all(name.startswith(b"REDRAFT ") for name in names) else "commands"
 
 
 def _print_human(shown: Shown) -> None:

@@ -30,8 +30,8 @@ This creates a single-node cluster from these shards. The source directories are
 """
 
 
-def run(arguments: list[str]) -> int:
-    """Run `redraft recover` and return the exit status. Raises UserError, StorageError."""
+def build_parser() -> Parser:
+    """The argument parser of `redraft recover`."""
     parser = Parser(
         prog="redraft recover",
         description=(
@@ -50,10 +50,16 @@ def run(arguments: list[str]) -> int:
     parser.add_argument(
         "--to",
         type=local_directory,
-        metavar="NEW",
+        metavar="NEW-DIR",
         help="with several --dir: the data directory to create",
     )
     parser.add_argument("--yes", action="store_true", help="skip the confirmation prompt")
+    return parser
+
+
+def run(arguments: list[str]) -> int:
+    """Run `redraft recover` and return the exit status. Raises UserError, StorageError."""
+    parser = build_parser()
     options = parser.parse_args(arguments)
     paths = [Path(each) for each in options.dir]
     if (len(paths) > 1) != bool(options.to):

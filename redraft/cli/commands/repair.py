@@ -27,8 +27,8 @@ from redraft.storage.stopped import StoppedDirectory
 CONFIRMATION = "repair"
 
 
-def run(arguments: list[str]) -> int:
-    """Run `redraft repair` and return the exit status. Raises UserError, StorageError."""
+def build_parser() -> Parser:
+    """The argument parser of `redraft repair`."""
     parser = Parser(
         prog="redraft repair",
         description=(
@@ -39,6 +39,12 @@ def run(arguments: list[str]) -> int:
     )
     parser.add_argument("dir", help="the node's data directory")
     parser.add_argument("--yes", action="store_true", help="skip the confirmation prompt")
+    return parser
+
+
+def run(arguments: list[str]) -> int:
+    """Run `redraft repair` and return the exit status. Raises UserError, StorageError."""
+    parser = build_parser()
     options = parser.parse_args(arguments)
     if not options.dir:
         parser.error("the directory name is empty")

@@ -22,11 +22,11 @@ from redraft.cli.backup.plan import plan_restore
 from redraft.cli.backup.records import ConfigLog, ShardCopy, time_of
 from redraft.cli.backup.store import Store, file_key, opened
 from redraft.cli.backup.times import parse_time
-from redraft.cli.commands.slots import size
 from redraft.cli.common.client import NodeAddresses, Reacher, add_access_options, tls_of
 from redraft.cli.common.offline import moment
 from redraft.cli.common.parser import Parser
 from redraft.cli.common.progress import ProgressLine
+from redraft.cli.common.tables import size
 from redraft.cli.common.temp_dir import scratch
 from redraft.cli.transfer import report
 from redraft.cli.transfer.live import LiveImport
@@ -41,8 +41,8 @@ from redraft.server.recovery.restore import RestoredShard, require_empty, restor
 _INTO_ONLY = ("db", "match", "existing", "password", "tls", "cacert", "cert", "key")
 
 
-def run(words: list[str]) -> int:
-    """Run `redraft restore` and return the exit status. Raises UserError, StorageError."""
+def build_parser() -> Parser:
+    """The argument parser of `redraft restore`."""
     parser = Parser(
         prog="redraft restore",
         description=(
@@ -77,6 +77,12 @@ def run(words: list[str]) -> int:
     add_selection(into)
     add_existing(into)
     parser.add_argument("--json", action="store_true", help="print the report as JSON")
+    return parser
+
+
+def run(words: list[str]) -> int:
+    """Run `redraft restore` and return the exit status. Raises UserError, StorageError."""
+    parser = build_parser()
     options = parser.parse_args(words)
     for name in ("dir", "into", "backup"):
         if getattr(options, name) == "":

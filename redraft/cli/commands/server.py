@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from redraft.cli.commands import check_config
 from redraft.cli.commands.processes import run as run_processes
-from redraft.config.options import BY_NAME
-from redraft.config.scalar_types import Secret
+from redraft.cli.common.parser import Parser
+from redraft.config.options import BY_NAME, OPTIONS
+from redraft.config.scalar_types import Bool, Enum, Secret
 from redraft.config.settings import Settings, help_text
 from redraft.server.app import App
 from redraft.server.system.logs import start_logging
@@ -25,6 +26,20 @@ examples:
   redraft server /etc/redraft.conf --check-config
 """
 CHECK, PRINT = "--check-config", "--print-config"
+
+
+def build_parser() -> Parser:
+    """The server's options, for shell completion only. `Settings` parses them, with redis-server's syntax."""
+    parser = Parser(prog="redraft server", description="Run a node.", examples=())
+    parser.add_argument("config", nargs="?", metavar="FILE", help="the configuration file")
+    parser.add_argument(CHECK, action="store_true", help="validate the configuration")
+    parser.add_argument(PRINT, action="store_true", help="print the configuration")
+    for option in OPTIONS:
+        kind = option.kind
+        choices = kind.words if isinstance(kind, Enum) else ("yes", "no") if isinstance(kind, Bool) else None
+        summary = option.help.split(". ")[0].rstrip(".").replace("%", "%%")
+        parser.add_argument(f"--{option.name}", choices=choices, help=summary)
+    return parser
 
 
 def run(words: list[str]) -> int:

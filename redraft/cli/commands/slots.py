@@ -11,15 +11,16 @@ from collections.abc import Collection
 from contextlib import suppress
 from typing import Any
 
-from redraft.cli.common.client import NO_ANSWER, Asked, RefusedError, maps, pairs
+from redraft.cli.common.client import NO_ANSWER, Asked, RefusedError, maps, pairs, read_ranges
 from redraft.cli.common.progress import ProgressLine, bar
 from redraft.cli.common.slot_weights import NEAR_LOAD, Reach, load_by_slot, told_by_slot
+from redraft.cli.common.tables import size
 from redraft.cluster.descriptions import slots_in_words
 from redraft.cluster.even_slots import SlotPlan, plan
 from redraft.cluster.slot_moves import HAVE_BEGUN, IS_DIVIDED
 from redraft.errors import UserError
 from redraft.ids import GroupId
-from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_of
+from redraft.slots import bits_of, in_ranges, ranges_of
 
 LOOK_SECONDS = 0.2
 OVER = ("done", "cancelled")
@@ -190,18 +191,6 @@ def rate(each: dict[str, Any]) -> str:
     return f"{size(each['bytes'] * 1000 // max(1, each['milliseconds']))}/s"
 
 
-def size(count: int) -> str:
-    """Format a byte count in decimal units.
-
-    >>> size(999), size(2_340_000)
-    ('999 B', '2.3 MB')
-    """
-    for unit, name in ((10**9, "GB"), (10**6, "MB"), (10**3, "kB")):
-        if count >= unit:
-            return f"{count / unit:.1f} {name}"
-    return f"{count} B"
-
-
 def for_people(found: list[dict[str, Any]], *, with_bars: bool = False) -> list[dict[str, Any]]:
     """Format migrations as table rows. "gap" is the number of keys modified since they were copied."""
     return [
@@ -245,12 +234,6 @@ def plan_slots(node: Asked, by: str, reach: Reach) -> list[SlotPlan]:
     return plan(
         owned, told_by_slot(node, "SLOT-KEYS"), weights=told_by_slot(node, "SLOT-BYTES") if by == "bytes" else None
     )
-
-
-def read_ranges(words: list[bytes]) -> SlotRanges:
-    """Parse slot ranges from a node's reply, such as `0-4095` or `7,9-11`."""
-    parts = [part.partition(b"-") for word in words for part in word.split(b",") if part]
-    return ranges_of(slot for first, _, last in parts for slot in range(int(first), int(last or first) + 1))
 
 
 def rebalance_slots(node: Asked, by: str, reach: Reach, *, dry_run: bool) -> list[dict[str, Any]]:

@@ -11,12 +11,11 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from redraft.cli.commands.slots import size
 from redraft.cli.common.argument_types import duration
 from redraft.cli.common.client import Reacher, add_node_options, tls_of
 from redraft.cli.common.health_check import MOST_ASKED_AT_ONCE, STATUSES, Survey, survey
 from redraft.cli.common.parser import Parser
-from redraft.cli.common.tables import lines_of
+from redraft.cli.common.tables import lines_of, size
 from redraft.cli.common.versions import read_shards
 from redraft.errors import UserError
 
@@ -25,8 +24,8 @@ CLEAR = "\x1b[H\x1b[J"
 """The escape sequence that clears a terminal."""
 
 
-def run(words: list[str]) -> int:
-    """Run `redraft top` and return the exit status. Raises UserError."""
+def build_parser() -> Parser:
+    """The argument parser of `redraft top`."""
     parser = Parser(
         prog="redraft top",
         description="Show a live view of nodes, shard leadership and throughput. Press Ctrl-C to exit.",
@@ -36,6 +35,12 @@ def run(words: list[str]) -> int:
         "--every", type=duration, metavar="SECONDS", help=f"the refresh interval (default: {INTERVAL_SECONDS})"
     )
     add_node_options(parser)
+    return parser
+
+
+def run(words: list[str]) -> int:
+    """Run `redraft top` and return the exit status. Raises UserError."""
+    parser = build_parser()
     options = parser.parse_args(words)
     if options.every and not sys.stdout.isatty():
         print("redraft: --every needs a terminal; printing one sample", file=sys.stderr)

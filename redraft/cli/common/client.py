@@ -20,6 +20,7 @@ from redraft.common.addresses import is_url, parse_endpoints, split_address, wit
 from redraft.errors import UserError
 from redraft.resp.client import NOTHING, BadReplyError, ErrorReply, ReplyReader
 from redraft.shard.entry import pack
+from redraft.slots import SlotRanges, ranges_of
 
 TIMEOUT_SECONDS = 30.0
 LOOK_SECONDS = 2.0
@@ -272,7 +273,7 @@ def _listed(addresses: str) -> list[str]:
     return [with_port(address.strip()) for address in addresses.split(",")]
 
 
-def reach(addresses: str, password: str, tls: Encryption | None, told: set[str] | None = None) -> NodeClient:
+def connect_any(addresses: str, password: str, tls: Encryption | None, told: set[str] | None = None) -> NodeClient:
     """Connect to the first reachable node in a comma-separated list of `HOST[:PORT]`.
 
     Skipped nodes are reported on standard error, unless the message is already in `told`. If `password` is empty, it is
@@ -324,7 +325,7 @@ class Reacher:
         named = _listed(self.addresses)
         others = [each for each in self._others if each not in named]
         with nullcontext() if address or self._others else hide_unresolved():
-            node = reach(address or ",".join(named + others), self._password, self._tls, self._told)
+            node = connect_any(address or ",".join(named + others), self._password, self._tls, self._told)
         self._password = node.password
         if not address:
             with suppress(RefusedError):
@@ -403,3 +404,9 @@ def pairs(flat: list[Any]) -> dict[str, Any]:
 def maps(flat: list[Any]) -> list[dict[str, Any]]:
     """Convert an array of flat RESP2 maps to dicts."""
     return [pairs(each) for each in flat]
+
+
+def read_ranges(words: list[bytes]) -> SlotRanges:
+    """Parse slot ranges from a node's reply, such as `0-4095` or `7,9-11`."""
+    parts = [part.partition(b"-") for word in words for part in word.split(b",") if part]
+    return ranges_of(slot for first, _, last in parts for slot in range(int(first), int(last or first) + 1))

@@ -11,8 +11,7 @@ import time
 from itertools import count
 from typing import Any
 
-from redraft.cli.commands.slots import read_ranges
-from redraft.cli.common.client import NodeClient, Reacher, maps, pairs
+from redraft.cli.common.client import NodeClient, Reacher, maps, pairs, read_ranges
 from redraft.cli.common.versions import read_shards, upgrade_needed
 from redraft.errors import UserError
 from redraft.slots import in_ranges, key_slot

@@ -27,3 +27,15 @@ def lines_of(rows: list[dict[str, Any]]) -> list[str]:
     table = [list(rows[0])] + [[shown(value) for value in row.values()] for row in rows]
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     return ["  ".join(word.ljust(width) for word, width in zip(line, widths, strict=True)).rstrip() for line in table]
+
+
+def size(count: int) -> str:
+    """Format a byte count in decimal units.
+
+    >>> size(999), size(2_340_000)
+    ('999 B', '2.3 MB')
+    """
+    for unit, name in ((10**9, "GB"), (10**6, "MB"), (10**3, "kB")):
+        if count >= unit:
+            return f"{count / unit:.1f} {name}"
+    return f"{count} B"

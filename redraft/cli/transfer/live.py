@@ -11,9 +11,9 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from redraft.cli.commands.slots import size
 from redraft.cli.common.client import NodeClient, Reacher
 from redraft.cli.common.progress import ProgressLine, bar
+from redraft.cli.common.tables import size
 from redraft.cli.transfer import report, resume_offset
 from redraft.cli.transfer.change_applier import FIELD_TTLS, Changing
 from redraft.cli.transfer.cut_over import CutOverError, WritePause

@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from redraft.cli.commands.slots import size
 from redraft.cli.common.progress import ProgressLine
+from redraft.cli.common.tables import size
 from redraft.cli.transfer import resume_offset
 from redraft.cli.transfer.change_applier import Changing
 from redraft.cli.transfer.command_stream import Changes, CommandStream

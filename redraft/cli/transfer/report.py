@@ -6,7 +6,7 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from redraft.cli.commands.slots import size
+from redraft.cli.common.tables import size
 from redraft.cli.transfer.change_applier import NAMED, Changing
 from redraft.cli.transfer.early_expiry import SUSPECT, ExpiryWatch
 from redraft.cli.transfer.file_source import Saved

@@ -6,8 +6,7 @@ from contextlib import suppress
 from typing import Any
 from zlib import crc32
 
-from redraft.cli.commands.slots import read_ranges
-from redraft.cli.common.client import NodeClient, Reacher, RefusedError, maps, pairs
+from redraft.cli.common.client import NodeClient, Reacher, RefusedError, maps, pairs, read_ranges
 from redraft.errors import UserError
 from redraft.ids import SLOT_COUNT
 from redraft.slots import in_ranges, key_slot

@@ -27,7 +27,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from redraft.cli.commands.log_dump import decoded
 from redraft.cluster.changes import Change, Survive
 from redraft.cluster.changes import Found as Founding
 from redraft.cluster.metadata_group import Proposal, encode_proposal
@@ -40,6 +39,7 @@ from redraft.node.peers.amnesia import without_left
 from redraft.raft.errors import RaftError
 from redraft.raft.membership import Configurations, decode_change
 from redraft.raft.messages import ConfState, Entry, EntryKind, HardState, Position, SnapshotMeta
+from redraft.server.recovery.entry_decoding import decoded
 from redraft.server.recovery.repair_slots import Remains, require_known_owners, told_ownership
 from redraft.server.recovery.restore import table_after
 from redraft.server.store.shard_storage import DiskShardStorage, point_of, shard_groups

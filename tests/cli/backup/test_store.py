@@ -97,7 +97,7 @@ def test_an_altered_manifest_stops_verify_restore_and_pruning(archiver: Archiver
     manifest = max(tmp_path.glob("*.json"))
     manifest.write_text(manifest.read_text().replace('"index": 3', '"index": 2'))
     assert redraft("backup", "verify", tmp_path)[0] == 1
-    with pytest.raises(UserError, match=f"{manifest.name} is damaged"):
+    with pytest.raises(UserError, match=f"{manifest.name} is corrupt"):
         restored(archiver.store)
     with pytest.raises(DamagedDataError, match="not removed"):
         archiver.upkeep.take()

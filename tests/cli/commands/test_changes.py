@@ -74,7 +74,7 @@ def test_what_came_in_place_of_lost_changes_is_not_told_as_if_it_followed_them(
     first = change(3, b"1")
     done = follow(Node(first, change(5, b"2")), Node(first, *others))
     assert [each["index"] for each in done.records] == [3, 5]
-    assert (done.status, "have lost entry 5, which was told" in done.err) == (1, True)
+    assert (done.status, "lost entry 5, which was already printed" in done.err) == (1, True)
 
 
 def test_a_replica_is_found_and_must_be_up_to_date(

@@ -1,36 +1,70 @@
-"""Shells complete the commands of `redraft`, and the server's options."""
+"""Shell completion is generated from the argument parsers."""
 
 from __future__ import annotations
 
+import shlex
 import shutil
 import subprocess
+from functools import cache
+from pathlib import Path
 
 import pytest
 
 from support.command_line import redraft
 
 
-def completed(*words: str) -> list[str]:
-    """What bash makes of a command line."""
-    script = redraft("completion", "bash")[1]
-    line = " ".join(f"'{word}'" for word in ("redraft", *words))
-    ask = f"{script}\nCOMP_WORDS=({line}); COMP_CWORD={len(words)}; _redraft; printf '%s\\n' \"${{COMPREPLY[@]}}\""
-    return subprocess.run(["bash", "-c", ask], capture_output=True, text=True, check=True).stdout.split()
-
-
-@pytest.mark.skipif(shutil.which("bash") is None, reason="bash is not installed")
-def test_bash_completes_commands_and_options() -> None:
-    assert {"rebalance", "recover", "restore"} <= {*completed("re")}
-    assert completed("server", "--maxmemory-p") == ["--maxmemory-policy"]
-    assert completed("status", "--js") == ["--json"]
-
-
-@pytest.mark.parametrize("shell", ["zsh", "fish"])
-def test_others_have_a_script_with_the_same_words(shell: str) -> None:
+@cache
+def script_for(shell: str) -> str:
     status, script = redraft("completion", shell)
-    assert (status, "rebalance" in script, "maxmemory-policy" in script, "@" in script.replace("[@]", "")) == (
-        0,
-        True,
-        True,
-        False,
-    )
+    assert status == 0
+    return script
+
+
+def run_with_script(shell: str, before: str, after: str, directory: Path) -> list[str]:
+    """Run commands around the completion script, and return the first column of their output."""
+    if shutil.which(shell) is None:
+        pytest.skip(f"{shell} is not installed")
+    path = directory / "script"
+    path.write_text("\n".join((before, script_for(shell), after)))
+    result = subprocess.run([shell, path], cwd=directory, capture_output=True, text=True, check=True)
+    assert result.stderr == ""
+    return [line.split("\t")[0] for line in result.stdout.splitlines() if line]
+
+
+@pytest.mark.parametrize("shell", ["bash", "fish"])
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("rep", "repair replace replicas"),
+        ("status --js", "--json"),
+        ("repair --js", ""),
+        ("rebalance --by lo", "load"),
+        ("backup ver", "verify"),
+        ("backup --fol", "--follow"),
+        ("backup list --js", "--json"),
+        ("log dump --kind rea", "reap"),
+        ("import du", "dump.rdb"),
+        ("export --rdb du", "dump.rdb"),
+        ("server --maxmemory-pol", "--maxmemory-policy"),
+        ("server --appendfsync ev", "everysec"),
+        ("server --logfile du", "dump.rdb"),
+    ],
+)
+def test_subcommands_flags_choices_and_paths_complete(shell: str, line: str, expected: str, tmp_path: Path) -> None:
+    (tmp_path / "dump.rdb").touch()
+    query = {
+        "bash": f"COMP_WORDS=(redraft {line}); COMP_CWORD={len(line.split())}; _shtab_redraft;"
+        ' printf "%s\\n" "${COMPREPLY[@]}"',
+        "fish": "complete -C " + shlex.quote(f"redraft {line}"),
+    }
+    assert sorted(run_with_script(shell, "", query[shell], tmp_path)) == expected.split()
+
+
+def test_zsh_registers_the_completion(tmp_path: Path) -> None:
+    before = "autoload -U compinit; compinit -uD; read -rd '' text <<'END'"
+    assert run_with_script("zsh", before, "END\neval $text\necho $_comps[redraft]", tmp_path) == ["_shtab_redraft"]
+
+
+@pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
+def test_every_script_includes_subcommands_and_their_flags(shell: str) -> None:
+    assert [word for word in ("rebalance", "cut-over", "maxmemory-policy") if word not in script_for(shell)] == []

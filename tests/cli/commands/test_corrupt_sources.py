@@ -61,10 +61,10 @@ def test_a_damaged_append_only_file(tmp_path: Path, noise: bytes, at: int) -> No
     ("name", "text", "sentence"),
     [
         ("none.rdb", None, "none.rdb: No such file or directory"),
-        ("a.manifest", "what is this", "this is no manifest of append-only files"),
+        ("a.manifest", "what is this", "not a valid AOF manifest"),
         ("a.manifest", "file 'gone.aof' seq 1 type i", "gone.aof: No such file or directory"),
         ("a.manifest", "", "a.manifest: the manifest names no file"),
-        ("a.rdb", "hello", "a.rdb: at byte 0: no command begins here"),
+        ("a.rdb", "hello", "a.rdb: at byte 0: malformed command"),
     ],
 )
 def test_what_is_no_source_is_said_so(tmp_path: Path, name: str, text: str | None, sentence: str) -> None:

@@ -21,7 +21,7 @@ from redraft.errors import UserError
         (("localhost:1", "127.0.0.1:2", "127.0.0.1:1"), "a node is named twice"),
         (
             ("10.0.0.1", "127.0.0.1"),
-            "each machine takes 127.0.0.1:6379 for itself: name the node as the others reach it",
+            "127.0.0.1:6379 is a loopback address; use an address that the other nodes can reach",
         ),
         (("10.0.0.1:", "10.0.0.2"), "'10.0.0.1:' is not HOST:PORT"),
     ],
@@ -37,10 +37,10 @@ def test_a_node_that_is_still_starting_is_waited_for_but_not_for_ever(monkeypatc
     monkeypatch.setattr(create, "time", Mock(sleep=waited.append, monotonic=lambda: sum(waited)))
     monkeypatch.setattr(create, "_wait_for_leaders", Mock())
     refused, node = UserError("redraft: no node answers at a:1", exit_code=NO_ANSWER), Mock(password="")
-    monkeypatch.setattr(create, "reach", Mock(side_effect=[refused, refused, node]))
+    monkeypatch.setattr(create, "connect_any", Mock(side_effect=[refused, refused, node]))
     create.create(["a:1"], 1, 3, "", None)
     node.assert_called_with("REDRAFT", "FOUND", "1", "1=a:1", "1", "3")
-    monkeypatch.setattr(create, "reach", Mock(side_effect=refused))
+    monkeypatch.setattr(create, "connect_any", Mock(side_effect=refused))
     with pytest.raises(UserError, match="no node answers at a:1"):
         create.create(["a:1"], 1, 3, "", None)
 

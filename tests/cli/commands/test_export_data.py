@@ -31,8 +31,8 @@ def test_the_node_that_is_asked_has_not_heard_of_a_change_that_another_knows(
 
     monkeypatch.setattr(export_data, "_table", table_among_others)
     done = redraft("export", "--rdb", str(tmp_path / "dump.rdb"), "-a", here)
-    assert (done.status, "has not heard of a move" in done.err) == (status, bool(status))
-    assert f"no node answers at {dead}: Connection refused; it cannot be asked" in done.err
+    assert (done.status, "has stale metadata" in done.err) == (status, bool(status))
+    assert f"no node answers at {dead}: Connection refused; cannot check that node" in done.err
     assert [each.name for each in tmp_path.glob("dump*")] == ([] if status else ["dump.rdb"])
 
 

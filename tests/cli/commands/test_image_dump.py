@@ -82,7 +82,7 @@ group 1: as of entry 13 of term 1, 2023-11-14T22:13:20.000Z
 [0] "set"  set, N bytes
     "1"
     "2"
-[0] "user:2"  string, N bytes, until 2023-11-14T22:14:20.000Z (its time is over)
+[0] "user:2"  string, N bytes, until 2023-11-14T22:14:20.000Z (expired)
     "\\xff\\r\\n"
 [0] "zset"  zset, N bytes
     1.5 "x"
@@ -96,7 +96,7 @@ group 1: as of entry 13 of term 1, 2023-11-14T22:13:20.000Z
     7-1 "f" "v"
     last id 7-1, entries ever added: 1
     group "g": delivered up to 7-1
-      consumer "c", heard of last at 2023-11-14T22:13:20.000Z
+      consumer "c", last seen at 2023-11-14T22:13:20.000Z
       pending 7-1 of "c", delivered once
 [3] "\\xffkey"  string, N bytes
     "in three"
@@ -221,9 +221,9 @@ def test_an_empty_image_and_an_installation_under_way_are_told(path: Path, redra
             each.close()
     assert "nothing was flushed yet, everything is in the log" in redraft("image", "dump", path).out
     (path / "shard-1" / "INSTALL").write_bytes(b"")
-    assert redraft("image", "dump", path).out.count("its next start goes on with it") == 1
+    assert redraft("image", "dump", path).out.count("the installation resumes") == 1
     shutil.rmtree(path / "shard-1" / "image")
     ended = redraft("image", "dump", path)
     assert ended.status == 1
-    assert "its next start goes on with it" in ended.lines[1]
+    assert "the installation resumes" in ended.lines[1]
     assert ended.lines[2].endswith("image: it is not there")

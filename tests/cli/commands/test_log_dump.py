@@ -80,7 +80,7 @@ group 1: term 3, vote for node 1, committed up to 19; entries 11 to 20
 14  term 3  internal  2023-11-14T22:13:20.123Z
     [0] "REDRAFT" "DATABASES" "16"
 15  term 3  change: node 4 voter, node 3 removed
-16  term 3  change: the joint configuration is left
+16  term 3  change: leave joint configuration
 17  term 3  commands  2023-11-14T22:13:20.123Z
     [0] "REDRAFT" "WAITER" "7"
     [0] "BLPOP" "l" "0"
@@ -176,7 +176,7 @@ def test_a_bulk_is_shown_as_its_keys(node: Path, redraft: Callable[..., Any]) ->
         '        "list"',
         f"{begin} with more of 1 key of database 3",
         '        "large"',
-        f"{begin} with 1 key of the receipts of REDRAFT ONCE",
+        f"{begin} with 1 key of the idempotency records of REDRAFT ONCE",
         '        "name"',
         f"{begin} without its keys",
         rf'{begin} "\x94origin" "\xc1"',

@@ -72,7 +72,9 @@ def test_who_has_joined_a_cluster_need_not_say_so_again(path: Path, started: lis
     start(path, "--join", "10.0.0.1:6379")
     assert [(each["join"], each["initial-cluster"]) for each in started] == [("10.0.0.1:6379", "")] * 2
     is_of(path, 1, 3, [1])
-    with pytest.raises(UserError, match="p2 has no data, and the others are of a cluster: say --join HOST:PORT"):
+    with pytest.raises(
+        UserError, match="p2 has no data, but the other processes belong to a cluster; use --join HOST:PORT"
+    ):
         start(path)
     is_of(path, 2, 2, [1])
     start(path)
@@ -83,7 +85,7 @@ def test_who_has_joined_a_cluster_need_not_say_so_again(path: Path, started: lis
 def test_who_has_the_id_of_a_founder_by_chance_is_not_taken_for_one(path: Path, started: list[dict[str, str]]) -> None:
     start(path, "--join", "10.0.0.1:6379")
     is_of(path, 2, 2, [1])
-    with pytest.raises(UserError, match="p1 has no data, and the others are of a cluster"):
+    with pytest.raises(UserError, match="p1 has no data, but the other processes belong to a cluster"):
         start(path)
 
 

@@ -91,7 +91,7 @@ def test_what_has_changed_between_two_tables_is_told_in_sentences() -> None:
              "shards": [{"id": 1, "replicas": [1, 3], "leaving": [2]}]}  # fmt: skip
     assert [*differences(before, before)] == []
     assert [*differences(before, after)] == [
-        "node 1: address a:2, was a:1", "node 2 is gone", "node 3 is new",
+        "node 1: address a:2, was a:1", "node 2 was removed", "node 3 was added",
         "shard 1: replicas 1 3, was 1 2", "shard 1: leaving 2, was -",
     ]  # fmt: skip
 
@@ -110,8 +110,8 @@ def test_who_takes_a_node_out_waits_as_long_as_it_hands_over(
     take_out(cast(NodeClient, node), nobody, 2, "REMOVE", "2")
     assert node.asked == ["REMOVE 2", "TABLE"] * 11
     assert capsys.readouterr().err.splitlines() == [
-        "node 2 hands over what it has",
-        "node 2 is leaving: it takes a while, and redraft status tells how far the nodes are",
+        "draining node 2",
+        "node 2 is leaving: still in progress; see redraft status",
     ]
     leaderless = RefusedError(f"{LATE}, but nobody leads shard 3: see redraft status")
     stuck = Node(leaderless, [b"version", 7], leaderless, [b"version", 7])
@@ -134,9 +134,9 @@ def test_who_takes_a_node_out_gives_way_to_who_has_decided_otherwise_since() -> 
         return [b"version", version, b"nodes", [[b"id", 1, b"leaving", 0, b"successor", None], row]]
 
     node = Node(LATE, answers(4), LATE, answers(5, 8))
-    with pytest.raises(UserError, match="by now node 5 is to take the place of node 2"):
+    with pytest.raises(UserError, match="has chosen node 5 to replace node 2"):
         take_out(cast(NodeClient, node), nobody, 2, "REPLACE", "2", "4", successor=4)
-    with pytest.raises(UserError, match="by now no other node is to take the place of node 2"):
+    with pytest.raises(UserError, match="has chosen no other node to replace node 2"):
         take_out(cast(NodeClient, Node(LATE, answers(None))), nobody, 2, "REPLACE", "2", "4", successor=4)
 
 

@@ -10,9 +10,10 @@ import pytest
 
 from redraft.cli.commands import cluster as command_line
 from redraft.cli.commands import slots as slots_module
-from redraft.cli.commands.slots import cancel, ended_in_words, for_people, in_a_line, move, rebalance_slots, size
+from redraft.cli.commands.slots import cancel, ended_in_words, for_people, in_a_line, move, rebalance_slots
 from redraft.cli.common import slot_weights
 from redraft.cli.common.client import NO_ANSWER, Asked, NodeClient, RefusedError
+from redraft.cli.common.tables import size
 from redraft.cluster.slot_moves import HAVE_BEGUN, IS_DIVIDED
 from redraft.errors import UserError
 
@@ -98,7 +99,7 @@ def test_a_move_is_waited_for_also_while_its_leader_has_not_heard_of_it_or_is_go
 def test_who_loses_the_node_that_was_asked_is_told_that_the_move_goes_on() -> None:
     lost = UserError("redraft: a:1 has closed the connection", exit_code=NO_ANSWER)
     cluster = Cluster(([3], [row(3, "copies")]), ([3], lost))
-    with pytest.raises(UserError, match="a:1 has closed the connection; move 3 goes on: redraft moves tells how far"):
+    with pytest.raises(UserError, match="a:1 has closed the connection; move 3 is still running; see redraft moves"):
         move(cast(NodeClient, cluster), "0-4095", 2, waits=True)
 
 
@@ -118,7 +119,7 @@ def test_slots_that_are_the_shards_already_are_no_move() -> None:
 
 def test_a_move_that_another_cancels_is_an_error() -> None:
     cluster = Cluster(([3], [row(3, "copies")]), ([], [row(3, "cancelled")]))
-    with pytest.raises(UserError, match="move 3 was cancelled: the slots 0-4095 are where they were"):
+    with pytest.raises(UserError, match="move 3 was cancelled: the slots 0-4095 were not migrated"):
         move(cast(NodeClient, cluster), "0-4095", 2, waits=True)
 
 
@@ -131,7 +132,7 @@ def test_a_cancel_says_whether_it_came_in_time_also_when_asked_again() -> None:
     with pytest.raises(UserError, match=r"it is too late for move 3: shard 2 has the slots 0-4095$"):
         cancel(cast(NodeClient, cluster), [3])
     cluster.states = [([], [])]
-    with pytest.raises(UserError, match="move 3 is over, and nobody knows how"):
+    with pytest.raises(UserError, match="move 3 has ended with an unknown outcome"):
         cancel(cast(NodeClient, cluster), [3])
 
 
@@ -144,15 +145,15 @@ def test_several_moves_are_cancelled_the_last_first_so_that_none_of_them_gets_it
     monkeypatch.setattr(command_line, "AnyNode", lambda _: nullcontext(cluster))
     assert command_line.run("cancel", words) == 0
     assert cluster.asked == ["CANCEL 5", "CANCEL 4", "CANCEL 3"]
-    told = [f"move {number} was cancelled: the slots 0-4095 are where they were" for number in (3, 4, 5)]
+    told = [f"move {number} was cancelled: the slots 0-4095 were not migrated" for number in (3, 4, 5)]
     assert capsys.readouterr().out.splitlines() == told
     assert command_line.run("cancel", ["--all"]) == 0
-    assert capsys.readouterr().out == "no slots are on their way\n"
+    assert capsys.readouterr().out == "no slot migration is in progress\n"
 
 
 @pytest.mark.parametrize("words", [[], ["3", "--all"]])
 def test_a_cancel_is_of_some_moves_or_of_all(words: list[str]) -> None:
-    with pytest.raises(UserError, match="name the moves, or say --all"):
+    with pytest.raises(UserError, match="specify either migration ids or --all"):
         command_line.run("cancel", words)
 
 
@@ -164,7 +165,7 @@ def test_the_owner_of_the_slots_tells_what_became_of_a_cancelled_move_that_the_c
         cancel(cast(NodeClient, cluster), [3, 4])
     assert str(raised.value).splitlines() == [
         "redraft: it is too late for move 3: shard 2 has the slots 9000",
-        "redraft: move 4 was cancelled: the slots 0-4095 are where they were",
+        "redraft: move 4 was cancelled: the slots 0-4095 were not migrated",
     ]
 
 
@@ -220,9 +221,9 @@ def test_load_is_what_all_nodes_spend_now_and_not_what_they_have_spent_before() 
 def test_nothing_is_moved_by_a_load_that_is_too_small_or_not_counted() -> None:
     cluster = Cluster(([], []))
     cluster.spent_us = {"a:1": [{}, dict.fromkeys(range(100), 10)]}
-    with pytest.raises(UserError, match="too little to go by"):
+    with pytest.raises(UserError, match="too little load"):
         rebalance_slots(cast(NodeClient, cluster), "load", cluster.reach, dry_run=False)
-    with pytest.raises(UserError, match=r"a:1 does not count .* cluster-slot-stats-enabled yes"):
+    with pytest.raises(UserError, match=r"disabled at a:1; .* cluster-slot-stats-enabled yes"):
         rebalance_slots(cast(NodeClient, cluster), "load", cluster.reach, dry_run=False)
     assert cluster.asked == []
 
@@ -272,7 +273,7 @@ def test_moves_are_told_to_people() -> None:
     stuck = row(3, "is stuck", percent=50) | {"problem": "there is no memory"}
     assert in_a_line(stuck) == "move 3 [##########..........] is stuck: there is no memory"
     assert ended_in_words(row(3, "done")) == (
-        "slots 0-4095: from shard 1 to 2, 1000 keys, 2.0 MB in 2.0 s; commands for them waited 7.1 ms"
+        "slots 0-4095: from shard 1 to 2, 1000 keys, 2.0 MB in 2.0 s; commands paused for 7.1 ms"
     )
     assert [size(999), size(2_340), size(5_000_000_000)] == ["999 B", "2.3 kB", "5.0 GB"]
 
@@ -292,7 +293,9 @@ def test_ctrl_c_names_only_the_moves_that_are_not_over(
     cluster = Cluster(([4, 5, 6], [row(3, "done"), row(4, "copies"), row(5, "waits"), row(6, "waits")]))
     with pytest.raises(KeyboardInterrupt):
         slots_module.wait(cast(NodeClient, cluster), [3, 4, 5, 6])
-    assert capsys.readouterr().err == "redraft: moves 4-6 go on; redraft cancel MOVE... or --all ends moves\n"
+    assert capsys.readouterr().err == (
+        "redraft: moves 4-6 are still running; cancel with redraft cancel MOVE... or --all\n"
+    )
 
 
 def test_who_asks_for_moves_where_there_were_none_is_told_so(

@@ -112,8 +112,8 @@ def test_the_password_comes_from_the_environment_or_is_asked_for(
     where = ("health", "-a", f"127.0.0.1:{server.port}")
     done = redraft(*where)
     assert done.status == 4
-    assert f"NOAUTH Authentication required. Set {PASSWORD_VARIABLE}, or say --password" in done.err
-    well = (0, "well: node 1 leads, it is alone\n", "")
+    assert f"NOAUTH Authentication required. Set {PASSWORD_VARIABLE}, or use --password" in done.err
+    well = (0, "well: node 1 leads, single-node cluster\n", "")
     assert redraft(*where, "--password", "s3cret") == well
     monkeypatch.setenv(PASSWORD_VARIABLE, "s3cret")
     assert redraft(*where) == well
@@ -141,7 +141,7 @@ def test_who_comes_to_a_port_for_tls_without_it_is_told_how() -> None:
     with socket.create_server(("127.0.0.1", 0)) as there:
         node = NodeClient(f"127.0.0.1:{there.getsockname()[1]}")
         there.accept()[0].close()
-        with pytest.raises(UserError, match="has closed the connection; if that is a tls-port, say --tls"):
+        with pytest.raises(UserError, match="has closed the connection; if that is a tls-port, use --tls"):
             node("PING")
 
 

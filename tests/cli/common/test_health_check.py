@@ -120,19 +120,19 @@ def test_all_is_well(cluster: Cluster) -> None:
     ("says", "member", "wrong"),
     [
         ({"clock-offset-ms": -1500}, {}, "the clock of node 2 at 10.0.0.2:6379 is 1500 ms behind"),
-        ({"disk-free-percent": 9}, {}, "the disk of node 2 at 10.0.0.2:6379 is nearly full: 9 % are free"),
+        ({"disk-free-percent": 9}, {}, "the disk of node 2 at 10.0.0.2:6379 is nearly full: 9 % free"),
         ({}, {"lag": 1001}, "node 2 at 10.0.0.2:6379 is behind by 1001 entries"),
         ({}, {"snapshot": "5/9"}, "node 2 at 10.0.0.2:6379 is behind: it is being sent a snapshot (5/9 bytes)"),
-        ({}, {"forgetful": 1}, "node 2 at 10.0.0.2:6379 has forgotten something (it is catching up)"),
-        ({"forgotten": "all"}, {"lag": 5000}, "node 2 at 10.0.0.2:6379 has forgotten something (all)"),
-        ({}, {"reachable": 0}, "node 2 at 10.0.0.2:6379 answers, but its leader does not hear it"),
+        ({}, {"forgetful": 1}, "node 2 at 10.0.0.2:6379 has lost Raft state (it is catching up)"),
+        ({"forgotten": "all"}, {"lag": 5000}, "node 2 at 10.0.0.2:6379 has lost Raft state (all)"),
+        ({}, {"reachable": 0}, "node 2 at 10.0.0.2:6379 is up, but its leader cannot reach it"),
         ({"archive-trouble": "no space"}, {}, "node 2 at 10.0.0.2:6379 cannot archive the log: no space"),
         (
             {"archive-status": "standby"}, {},
-            "the log is not archived: who leads the config group has no archive-log; set it on all nodes",
+            "the log is not archived: the metadata leader has no archive-log; set it on all nodes",
         ),
-        ({"cluster-id": "d"}, {}, "node 2 at 10.0.0.2:6379 is not there: what answers is of another cluster"),
-        ({"node-id": 9}, {}, "node 2 at 10.0.0.2:6379 is not there: what answers is node 9"),
+        ({"cluster-id": "d"}, {}, "node 2 at 10.0.0.2:6379 is missing: the process at that address is of another cluster"),
+        ({"node-id": 9}, {}, "node 2 at 10.0.0.2:6379 is missing: the process at that address is node 9"),
     ],
 )  # fmt: skip
 def test_one_thing_is_wrong(cluster: Cluster, says: dict[str, Any], member: dict[str, Any], wrong: str) -> None:
@@ -147,7 +147,7 @@ def test_one_node_is_looked_at_alone(cluster: Cluster) -> None:
     assert (found.state, found.wrong, found.in_a_line()) == ("well", [], "well: node 2 answers")
     cluster.says[2]["disk-free-percent"] = 1
     assert survey_here(cluster.node(2)).in_a_line() == (
-        "degraded: the disk of node 2 at 10.0.0.2:6379 is nearly full: 1 % are free"
+        "degraded: the disk of node 2 at 10.0.0.2:6379 is nearly full: 1 % free"
     )
 
 
@@ -158,7 +158,7 @@ def test_a_node_does_not_answer(cluster: Cluster) -> None:
 
 def test_a_node_with_another_password_is_not_called_dead(cluster: Cluster) -> None:
     cluster.silent[3] = RefusedError("redraft: WRONGPASS invalid password")
-    said = "node 3 at 10.0.0.3:6379 refuses to tell how it is (WRONGPASS invalid password)"
+    said = "node 3 at 10.0.0.3:6379 rejected the status query (WRONGPASS invalid password)"
     assert cluster.look() == ("degraded", [said])
 
 
@@ -166,7 +166,7 @@ def test_nobody_leads(cluster: Cluster) -> None:
     cluster.leads = False
     state, wrong = cluster.look()
     assert state == "no leader"
-    assert wrong[0].startswith("nobody leads, though a majority answers")
+    assert wrong[0].startswith("no node leads, although a majority is reachable")
     for node in (2, 3):
         cluster.silent[node] = UserError("redraft: no node answers: timed out", NO_ANSWER)
     state, wrong = cluster.look()
@@ -196,13 +196,13 @@ def test_nobody_leads_one_of_several_shards(cluster: Cluster) -> None:
     cluster.silent[3] = UserError("redraft: no node answers: timed out", NO_ANSWER)
     state, wrong = cluster.look()
     assert (state, len(wrong)) == ("no leader", 2)
-    assert wrong[0].startswith("nobody leads shard 2, though a majority answers: an election is under way")
+    assert wrong[0].startswith("no node leads shard 2, although a majority is reachable: an election is in progress")
     cluster.silent[2] = cluster.silent[3]
     state, wrong = cluster.look()
-    assert (state, wrong[0]) == ("no leader", "nobody leads shards 2 3: no majority of its nodes answers")
+    assert (state, wrong[0]) == ("no leader", "no node leads shards 2 3: no majority of its nodes answers")
     del cluster.silent[2]
     cluster.shards[3], cluster.held_elsewhere = 1, {2}
-    assert cluster.look()[1][0] == "nobody leads shard 2: no majority of its nodes answers"
+    assert cluster.look()[1][0] == "no node leads shard 2: no majority of its nodes answers"
 
 
 @pytest.mark.parametrize("older", [{1}, {2, 3}, {1, 2}, {1, 2, 3}])

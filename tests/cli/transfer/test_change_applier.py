@@ -8,6 +8,7 @@ import pytest
 
 from redraft.cli.transfer.change_applier import Changing
 from redraft.cli.transfer.command_stream import Change
+from redraft.cli.transfer.replay_pipeline import ChangeLane
 from redraft.cli.transfer.selection import Selection
 
 
@@ -58,7 +59,7 @@ def done(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
             lanes.append(lane)
         found.append([b" ".join([b"%d" % database, *argv]) for database, argv in commands])
 
-    monkeypatch.setattr("redraft.cli.transfer.replay_pipeline.ChangeLane.add", add)
+    monkeypatch.setattr(ChangeLane, "add", add)
     return found
 
 
@@ -83,7 +84,7 @@ def test_what_two_shards_cannot_do_is_named(done: list[Any]) -> None:
     assert done == [[b"0 RENAME a aa"]]
     assert changing.errors == [
         "\"JSON.SET\" \"a\" \".\" …: ERR unknown command 'JSON.SET', with args beginning with: 'a' '.' '1' '2' ",
-        '"SWAPDB" "0" "1": it concerns more than what is brought, or several shards at once',
+        '"SWAPDB" "0" "1": it affects data outside the selection, or several shards at once',
     ]
 
 
@@ -93,7 +94,7 @@ def test_only_what_is_selected_is_done(done: list[Any]) -> None:
         done, selection, b"0 SET a 1", b"0 SET b 1", b"1 SET a 1", b"3 DEL a b", b"0 RENAME aa b", b"1 FLUSHDB"
     )
     assert done == [[b"0 SET a 1", b"5 DEL a"]]
-    assert changing.errors == ['"RENAME" "aa" "b": of its keys only some are brought']
+    assert changing.errors == ['"RENAME" "aa" "b": only some of its keys are selected']
 
 
 def test_databases_are_emptied_where_they_went(done: list[Any]) -> None:
@@ -105,12 +106,12 @@ def test_a_key_goes_from_database_to_database_as_these_are_mapped(done: list[Any
     lines = b"0 MOVE a 3", b"3 COPY a aa db 0 REPLACE", b"0 COPY a aa DB 1 REPLACE", b"1 MOVE a 0", b"1 MOVE a 2"
     changing = do(done, Selection([(0, 4), (3, 5)], ()), *lines)
     assert done == [[b"4 MOVE a 5", b"5 COPY a aa db 4 REPLACE"]]
-    assert [error.rpartition(": ")[2] for error in changing.errors] == ["of its databases only one is brought"] * 2
+    assert [error.rpartition(": ")[2] for error in changing.errors] == ["only one of its databases is selected"] * 2
 
 
 def test_an_import_that_goes_on_sets_no_marker_back(done: list[Any], monkeypatch: pytest.MonkeyPatch) -> None:
     """The second shard is ahead. If its marker named an earlier place, the next attempt would do changes twice."""
-    monkeypatch.setattr("redraft.cli.transfer.replay_pipeline.ChangeLane.note", lambda _, place: done.append(place))
+    monkeypatch.setattr(ChangeLane, "note", lambda _, place: done.append(place))
     changing = Changing(lambda: Node(done), Shards(done), Selection((), ()), print, done=[10, 30])  # type: ignore[arg-type]
     changing.do(Change([(0, [b"FLUSHDB"]), (0, [b"INCR", b"a"]), (0, [b"INCR", b"b"])], 20), b"20")
     assert done == [[b"0 INCR a"], b"20"], "the second shard would lose what it has done since FLUSHDB"

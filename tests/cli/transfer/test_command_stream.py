@@ -57,7 +57,7 @@ def test_noise_is_refused_or_left(noise: bytes, begins: bytes) -> None:
 def test_what_is_no_command_is_named_with_its_place(data: bytes) -> None:
     with pytest.raises(BadStreamError) as refusal:
         list(stream_of(written([[b"PING"]]) + data, 1000).commands())
-    assert str(refusal.value) == "at byte 14: no command begins here"
+    assert str(refusal.value) == "at byte 14: malformed command"
 
 
 def test_a_transaction_is_one_change_and_each_command_has_its_database() -> None:

@@ -39,7 +39,7 @@ def test_a_copy_ends_at_its_mark_or_after_its_length(copy: bytes, rest: bytes, m
 
 @pytest.mark.parametrize("head", [b"", b"$", b"$x", b"$EOF:short", b"-ERR not now", b"+OK"])
 def test_what_announces_no_copy_is_refused(head: bytes) -> None:
-    with pytest.raises(UserError, match="no copy comes"):
+    with pytest.raises(UserError, match="sent no snapshot"):
         CopyEnd(head)
 
 
