@@ -1,8 +1,7 @@
-"""The way into the command `redraft`, which is `python -m redraft` as well.
+"""Entry point of the `redraft` command and of `python -m redraft`.
 
-Loading what a node is made of takes a moment, in which a person may press Ctrl-C. Nothing is begun then that must be
-ended in order, so the process dies of the signal without a word. The same holds in the moment after the command is
-done.
+During the slow imports, and after the command finishes, there is nothing to clean up. Ctrl-C then kills the process
+without a traceback.
 """
 
 import signal
@@ -10,12 +9,12 @@ import sys
 
 
 def main() -> int:
-    """Run the command line; its exit status."""
+    """Run the command line and return its exit status."""
     if not sys.platform.startswith("linux"):  # Before the imports that would fail with a traceback.
         print("redraft: Linux is required; on other systems use a Linux container or virtual machine", file=sys.stderr)
         return 1
     heeds_interrupts = signal.getsignal(signal.SIGINT) is signal.default_int_handler
-    if heeds_interrupts:  # A shell without job control has what it runs with `&` ignore them.
+    if heeds_interrupts:  # A shell without job control starts `&` jobs with SIGINT ignored.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     from redraft.cli.main import load
     from redraft.cli.main import main as run

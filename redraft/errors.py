@@ -1,65 +1,61 @@
-"""The error types that every floor uses.
+"""Error types shared by all layers.
 
-Theory: a replicated state machine may answer a client only with what every replica would have answered. So each
-error says which kind it is:
+A replicated state machine may return only what every replica would return, so errors are classified by cause:
 
-* `CommandError` is a *reply*: made from the log, the keyspace and the command's own words alone, it is the same
-  on every replica, and the client reads its text exactly as Redis words it.
-* `StorageError` and its children depend on this machine (its disk, its files). They are never answered as the
-  outcome of a write; they stop the node.
-* `UserError` is a person's mistake at the command line or in the configuration: a sentence and an exit code,
-  never a traceback.
+* `CommandError` is a reply. It depends only on the log, the keyspace and the arguments, so it is the same on every
+  replica. Its text matches Redis's.
+* `StorageError` and its subclasses depend on the local machine. They stop the node and are never the reply to a write.
+* `UserError` reports invalid command-line or configuration input with a message and an exit code, without a traceback.
 
-What this module leaves out: a protocol error of a client (`resp.parser.ProtocolError`), which only the parser
-raises, and Raft's refusals (`raft.errors`), which only a shard sees.
+Client protocol errors are in `resp.parser`, and Raft's errors in `raft.errors`.
 """
 
 from __future__ import annotations
 
 
 class RedraftError(Exception):
-    """The root of every error that redraft raises on purpose."""
+    """Base class of redraft's own errors."""
 
 
 class CommandError(RedraftError):
-    """An error reply. The text starts with its code (`ERR`, `WRONGTYPE`, …), word for word as Redis has it.
+    """An error reply. The text starts with its code (`ERR`, `WRONGTYPE`, …) and matches Redis's.
 
-    It is raised by a handler to end its command, or returned (also inside an array, as EXEC does) as a reply value.
+    A handler raises it to fail a command. It can also be a reply value, including inside an array, as with EXEC.
     """
 
     @property
     def text(self) -> str:
-        """The reply's text without the leading `-` and the line's end."""
+        """The reply text without the leading `-` and the trailing CRLF."""
         return str(self.args[0])
 
 
 class StorageError(RedraftError):
-    """The disk or the operating system refused; whoever sees it stops the node."""
+    """A disk or operating system failure that must stop the node."""
 
 
 class DamagedDataError(StorageError):
-    """What was read back is not what was written: a bad checksum, a hole in a log, an unknown format."""
+    """Stored data is invalid: a bad checksum, a hole in a log or an unknown format."""
 
 
 DAMAGE_ADVICE = (
-    "a node of a cluster whose files are damaged is replaced by a new one (redraft replace OLD NEW); one that is alone"
-    " is repaired (redraft repair DIR)"
+    "replace a cluster node that has corrupt files (redraft replace OLD NEW); repair a standalone node (redraft "
+    "repair DIR)"
 )
-"""What to do about a DamagedDataError that ends a node."""
+"""Advice printed when a `DamagedDataError` stops a node."""
 
 
 class DiskFullError(StorageError):
-    """A write was refused for want of space."""
+    """A write failed because the disk is full."""
 
 
 class OldCopyError(StorageError):
-    """The directory is a copy from when its node was alone, and belongs to a cluster of several."""
+    """The data directory is a stale copy from before other nodes joined the cluster."""
 
 
 OLD_COPY = (
-    "the data directory is an old copy, from when this node was alone: other nodes have come to its cluster since, and"
-    " have what was written since. Delete it, and have a new node take the place of this one (redraft replace OLD NEW);"
-    " or, if those others are gone for good, make a cluster of its own of it (redraft recover)"
+    "the data directory is an old copy from before other nodes joined the cluster, and they have newer data. Delete "
+    "it and replace this node with a new one (redraft replace OLD NEW); or, if the other nodes are permanently "
+    "lost, force a single-node cluster (redraft recover)"
 )
 
 
@@ -68,7 +64,7 @@ class DirectoryInUseError(StorageError):
 
 
 class UserError(RedraftError):
-    """A person's mistake: `str(error)` is the whole message to print, `exit_code` the process's exit status."""
+    """Invalid user input. `str(error)` is the complete message and `exit_code` the process's exit status."""
 
     def __init__(self, message: str, exit_code: int = 1) -> None:
         super().__init__(message)
@@ -76,5 +72,5 @@ class UserError(RedraftError):
 
 
 def reason_of(error: BaseException) -> str:
-    """Why something went wrong, in words: without the number that Python puts before what the system says."""
+    """Return an error's message, without the "[Errno N]" prefix of an OSError."""
     return (error.strerror if isinstance(error, OSError) else None) or str(error)

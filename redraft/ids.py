@@ -1,4 +1,4 @@
-"""The numbers that every floor passes about, each with a type of its own so that they cannot be mixed up.
+"""Identifier types shared by all layers, distinct so that the type checker catches mix-ups.
 
 All are plain integers at run time. `NodeId` 0 and `Index` 0 mean "none"; a log's first entry has index 1.
 """
@@ -15,16 +15,16 @@ Slot = NewType("Slot", int)
 
 NO_NODE = NodeId(0)
 CONFIG_GROUP = GroupId(0)
-"""The group whose state machine is the cluster's config table."""
+"""The Raft group that replicates the cluster metadata."""
 FIRST_SHARD_GROUP = GroupId(1)
-"""The one data shard of a cluster that has not been split."""
+"""The first data shard, and the only one in an unsharded cluster."""
 
 SLOT_COUNT = 16384
 """Hash slots of a cluster, as in Redis Cluster."""
 
 
 def group_name(group: int) -> str:
-    """A group in words."""
+    """Return a group's name for messages."""
     return "the config group" if group == CONFIG_GROUP else f"shard {group}"
 
 

@@ -1,7 +1,7 @@
-"""Hash slots: which of the 16384 a key belongs to, as in Redis Cluster (cluster.c, keyHashSlot).
+"""Maps keys to the 16384 hash slots, as in Redis Cluster (cluster.c, keyHashSlot).
 
-CRC16 is the XMODEM variant, which `binascii.crc_hqx` computes. A key with a part in braces is hashed by the first such
-part alone, if that is not empty: keys with the same *tag* are in the same slot.
+The hash is CRC16/XMODEM (`binascii.crc_hqx`). If a key's first `{...}` section is non-empty, only that *hash tag* is
+hashed, so keys with the same tag share a slot.
 """
 
 from __future__ import annotations
@@ -43,13 +43,15 @@ def maybe_pattern_slot(pattern: bytes) -> Slot | None:
 
 
 def may_have_tags(keys: Collection[bytes]) -> bool:
-    """Whether some of the keys may be hashed by a part of them. If not, the slot is that of `crc_hqx(key, 0)`. To look
-    through all keys as one takes a tenth of the time; very long ones are not copied for that."""
+    """Whether any key might have a hash tag. If none does, `crc_hqx(key, 0)` gives the slots.
+
+    Searching the joined keys is ten times faster than checking each. Very long keys return True to avoid the copy.
+    """
     return max(map(len, keys), default=0) > LONG_KEY_BYTES or b"{" in b"".join(keys)
 
 
 def slots_of(keys: Collection[bytes]) -> Iterable[int]:
-    """The slot of each key, in a fifth of the time if none has a hash tag, or all begin alike up to the end of theirs.
+    """Return each key's slot. Five times faster if no key has a hash tag, or all share a prefix that includes it.
 
     >>> [*slots_of([b"a{foo}1", b"a{foo}2"])], [*slots_of([b"{}1", b"{}2"])], [*slots_of([b"{foo}", b"{bar}"])]
     ([12182, 12182], [12430, 237], [12182, 5061])
@@ -65,7 +67,7 @@ def slots_of(keys: Collection[bytes]) -> Iterable[int]:
 
 
 SlotRanges = tuple[tuple[int, int], ...]
-"""The first and the last slot of each range, in order; no two touch each other."""
+"""Sorted inclusive (first, last) slot ranges that neither overlap nor touch."""
 
 
 @lru_cache(maxsize=256)
@@ -95,8 +97,7 @@ def ranges_of(slots: Iterable[int]) -> SlotRanges:
 
 @lru_cache(maxsize=256)
 def bits_of(ranges: SlotRanges) -> int:
-    """Some ranges as a number that has the bit of each of their slots: thousands of slots are added to others, or taken
-    from them, in a microsecond.
+    """Convert slot ranges to a bitmap, on which union and difference take about a microsecond.
 
     >>> bits_of(((0, 2), (5, 5)))
     39

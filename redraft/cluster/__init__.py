@@ -1,4 +1,4 @@
-"""The cluster as a whole: the config table, the group that replicates it, and what follows from it. Sans-IO.
+"""Cluster metadata, the Raft group that replicates it, and placement decisions derived from it.
 
-Here may not live: data, sessions, sockets, files. A shard knows nothing of this package, nor this package of a shard.
+This package does no I/O and has no access to user data or sessions. It and `shard` do not import each other.
 """

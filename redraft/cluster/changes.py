@@ -1,4 +1,4 @@
-"""The changes of the config table, as they stand in the config group's log. Those of slots are in `slot_moves`."""
+"""Metadata changes as stored in the metadata group's log. Slot migration changes are in `slot_moves`."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from redraft.levels import FIRST
 
 
 class Found(msgspec.Struct, frozen=True, array_like=True, tag="found"):
-    """The first change of all: the nodes that the cluster begins with. Its shards are on all of them."""
+    """Bootstraps the cluster with its initial members. Always the first change."""
 
     nodes: dict[NodeId, NodeRecord]
     shards: int = 1
-    """Where there are several, all of these nodes know feature level `SHARDS`."""
+    """Number of shards. More than one implies that all initial members support feature level `SHARDS`."""
     copies: int = 0
-    """How many replicas each shard has; 0: one on every node. Else all of these nodes know feature level `REPLICAS`."""
+    """Replicas per shard; 0 means one on every node. Nonzero implies support for feature level `REPLICAS`."""
 
 
 class Announce(msgspec.Struct, frozen=True, array_like=True, tag="announce"):
-    """A node announces its address, its incarnation, the feature level that its version knows, and its zone."""
+    """Publishes a node's address, incarnation, supported feature level and zone."""
 
     node: NodeId
     address: str
@@ -31,7 +31,7 @@ class Announce(msgspec.Struct, frozen=True, array_like=True, tag="announce"):
 
 
 class Admit(msgspec.Struct, frozen=True, array_like=True, tag="admit"):
-    """A new node joins. Its id is found by its incarnation."""
+    """Adds a node to the cluster. The proposer looks up the assigned id by incarnation."""
 
     address: str
     incarnation: str
@@ -40,14 +40,14 @@ class Admit(msgspec.Struct, frozen=True, array_like=True, tag="admit"):
 
 
 class Retire(msgspec.Struct, frozen=True, array_like=True, tag="retire"):
-    """A node is to leave; with a successor, when that one can take its place."""
+    """Starts removing a node. With a successor, removal waits until the successor can replace it."""
 
     node: NodeId
     successor: NodeId = NO_NODE
 
 
 class Left(msgspec.Struct, frozen=True, array_like=True, tag="left"):
-    """The removal of a leaving node from a shard's group is committed. Only that group's leader knows this."""
+    """Records that a node's removal from a shard's Raft group has committed. Proposed by that group's leader."""
 
     group: GroupId
     node: NodeId
@@ -56,14 +56,14 @@ class Left(msgspec.Struct, frozen=True, array_like=True, tag="left"):
 
 
 class Place(msgspec.Struct, frozen=True, array_like=True, tag="place"):
-    """A shard is to be held by these nodes."""
+    """Sets the desired replica nodes of a shard."""
 
     group: GroupId
     replicas: tuple[NodeId, ...]
 
 
 class Cleared(msgspec.Struct, frozen=True, array_like=True, tag="cleared"):
-    """A node that was taken out of a shard's group has nothing of its data any more."""
+    """Records that a node removed from a shard has deleted its copy of the data."""
 
     group: GroupId
     node: NodeId
@@ -72,19 +72,19 @@ class Cleared(msgspec.Struct, frozen=True, array_like=True, tag="cleared"):
 
 
 class Drop(msgspec.Struct, frozen=True, array_like=True, tag="drop"):
-    """A leaving node has left all shards: it no longer belongs to the cluster."""
+    """Removes a leaving node from the cluster once it has left all shards."""
 
     node: NodeId
 
 
 class Survive(msgspec.Struct, frozen=True, array_like=True, tag="survive"):
-    """All nodes but one are gone for good (`redraft recover`)."""
+    """Forces a single-node cluster after all other nodes are permanently lost (`redraft recover`)."""
 
     node: NodeId
 
 
 class Rise(msgspec.Struct, frozen=True, array_like=True, tag="rise"):
-    """Every node knows a feature level: it may be used."""
+    """Raises the cluster's feature level to one that every node supports."""
 
     level: int
 

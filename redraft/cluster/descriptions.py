@@ -1,4 +1,4 @@
-"""Changes of the cluster in words, for the log and for `redraft log dump`."""
+"""Human-readable descriptions of cluster changes, for the server log and `redraft log dump`."""
 
 from __future__ import annotations
 
@@ -24,58 +24,58 @@ from redraft.slots import SlotRanges
 _BECOMES = {
     ChangeKind.ADD_VOTER: "becomes a voter",
     ChangeKind.ADD_LEARNER: "becomes a learner",
-    ChangeKind.REMOVE: "is taken out",
+    ChangeKind.REMOVE: "is removed",
 }
 
 
 def change_in_words(change: Change) -> str:
-    """What becomes of the config table."""
+    """Describe a change to the cluster metadata."""
     match change:
         case Found():
             nodes = ", ".join(f"node {node} at {record.address}" for node, record in change.nodes.items())
-            return f"the cluster is founded by {nodes}"
+            return f"cluster bootstrapped with {nodes}"
         case Announce():
-            return f"node {change.node} is at {change.address}, and knows feature level {change.level}"
+            return f"node {change.node} is at {change.address} and supports feature level {change.level}"
         case Admit():
             return f"the node at {change.address} is admitted to the cluster"
         case Retire(successor=successor) if successor:
-            return f"node {successor} is to take the place of node {change.node}"
+            return f"node {successor} will replace node {change.node}"
         case Retire():
-            return f"node {change.node} is to leave the cluster"
+            return f"node {change.node} will leave the cluster"
         case Left():
             return f"node {change.node} has left {group_name(change.group)}"
         case Place():
-            return f"{group_name(change.group)} is to be held by node {', '.join(map(str, change.replicas))}"
+            return f"{group_name(change.group)} is assigned to nodes {', '.join(map(str, change.replicas))}"
         case Cleared():
-            return f"node {change.node} has nothing of {group_name(change.group)} any more"
+            return f"node {change.node} deleted its data for {group_name(change.group)}"
         case Drop():
-            return f"node {change.node} is of the cluster no more"
+            return f"node {change.node} is no longer a cluster member"
         case Survive():
-            return f"node {change.node} goes on alone"
+            return f"node {change.node} continues as a single-node cluster"
         case ConfirmEviction():
             return "eviction is enabled"
         case Rise():
             return f"feature level {change.level} is in use"
         case MoveSlots(emptied=emptied) if emptied is not None:
-            return f"{group_name(emptied)} is to be merged into {group_name(change.to)}"
+            return f"{group_name(emptied)} will be merged into {group_name(change.to)}"
         case MoveSlots():
-            return f"slots {slots_in_words(change.slots)} are to be moved to {group_name(change.to)}"
+            return f"slots {slots_in_words(change.slots)} will be moved to {group_name(change.to)}"
         case SplitShard():
-            return f"{group_name(change.group)} is to be divided into {len(change.parts) + 1}"
+            return f"{group_name(change.group)} will be split into {len(change.parts) + 1}"
         case CancelMove():
             return f"move {change.move} is cancelled"
         case EndMove(is_done=True):
             return f"move {change.move} is done"
         case EndMove():
-            return f"move {change.move} is over, and nothing has changed"
+            return f"move {change.move} ended without moving any slots"
         case Settle():
-            return "it is decided anew which shard owns which slots, since the other nodes are gone"
+            return "slot ownership is reassigned after the loss of the other nodes"
         case Settled():
-            return "all shards own the slots that were decided on"
+            return "all shards have applied the recovered slot ownership"
 
 
 def slots_in_words(slots: SlotRanges) -> str:
-    """Slots as people write them.
+    """Format slot ranges as a comma-separated list.
 
     >>> slots_in_words(((0, 4095), (5000, 5000)))
     '0-4095,5000'
@@ -84,5 +84,5 @@ def slots_in_words(slots: SlotRanges) -> str:
 
 
 def members_in_words(change: ConfChange) -> str:
-    """What becomes of the members of a group."""
+    """Describe a Raft membership change."""
     return ", ".join(f"node {each.node} {_BECOMES[each.kind]}" for each in change.changes)

@@ -1,13 +1,12 @@
-"""Which slots shall go from which shard to which, so that all shards have about as many keys, or as much of
-something else that slots are weighed by: a pure function.
+"""Plans slot migrations that balance shards by key count or another per-slot weight.
 
 The goals, in order of priority:
 
-1. no shard has more than `NEAR` of its share too much or too little, as far as slots can be divided so;
-2. as few keys move as that takes: a shard gives only what exceeds its share, and one that has less gives nothing;
-3. slots that lie side by side stay so: a shard gives from one end of what it has, the one nearer to the taker's.
+1. Every shard is within `NEAR` of the mean load, as far as slot granularity allows.
+2. As few keys as possible move: a shard gives up only its excess over the mean.
+3. Ranges stay contiguous: a shard gives slots from the end nearest to the destination's.
 
-Where there are fewer keys than slots, the slots themselves count: keys that are still to come will spread over these.
+With fewer keys than slots, slot counts are balanced instead, since future keys will spread evenly over slots.
 """
 
 from __future__ import annotations
@@ -20,11 +19,11 @@ from redraft.ids import SLOT_COUNT, GroupId
 from redraft.slots import SlotRanges, in_ranges, ranges_of
 
 NEAR = 0.02
-"""As redis-cli --cluster rebalance has it (--cluster-threshold)."""
+"""Tolerated imbalance. Matches the default --cluster-threshold of redis-cli --cluster rebalance."""
 
 
 class SlotPlan(NamedTuple):
-    """Slots that are to be moved."""
+    """One planned slot migration."""
 
     slots: SlotRanges
     source: GroupId
@@ -40,8 +39,9 @@ def plan(
     weights: Mapping[int, int] | None = None,
     within: float = NEAR,
 ) -> list[SlotPlan]:
-    """What to move, given the slots of each shard and the keys of each slot that has any. With `weights`, these are
-    evened out instead of keys. A shard may miss its share by the fraction `within`. O(slots · shards).
+    """Plan migrations from each shard's slots and the key count of each non-empty slot. O(slots · shards).
+
+    `weights`, if given, are balanced instead of key counts. `within` is the tolerated relative imbalance.
 
     >>> plan({GroupId(1): ((0, 99),), GroupId(2): ()}, {}, by_slots=True)
     [SlotPlan(slots=((50, 99),), source=1, to=2, keys=0)]
@@ -59,10 +59,10 @@ def plan(
         if loads[source] <= share + near and loads[to] >= share - near:
             break
         given = _give(slots[source], slots[to], weights, min(loads[source] - share, share - loads[to]), near)
-        if spares_weightless:  # they may have many keys, and moving these would win nothing
+        if spares_weightless:  # zero-weight slots may hold many keys, and moving them gains nothing
             given = list(dropwhile(lambda slot: not weights.get(slot), given))
         moved = sum(weights.get(slot, 0) for slot in given)
-        if not moved:  # one slot alone has more than a share: the others divide what is left
+        if not moved:  # a single slot exceeds the mean load, so balance the other shards
             del loads[source]
             continue
         loads[source] -= moved
@@ -78,7 +78,7 @@ def plan(
 
 
 def _give(source: list[int], to: list[int], weights: Mapping[int, int], wanted: float, near: float) -> list[int]:
-    """Slots of one shard that weigh about what is wanted, from the end that is nearer to the other's slots."""
+    """Pick source slots with a total weight near `wanted`, from the end nearest to the destination's slots."""
     is_behind = not to or to[0] > source[0]
     given = []
     for slot in reversed(source) if is_behind else source:

@@ -1,4 +1,4 @@
-"""What a node that waits is told of its cluster: to found it with others (REDRAFT FOUND), or to join it (INVITE)."""
+"""Commands that tell a waiting node to bootstrap a cluster (REDRAFT FOUND) or join one (REDRAFT INVITE)."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ class Invitation(NamedTuple):
     """REDRAFT FOUND NODE MEMBERS SHARDS REPLICAS."""
 
     node: NodeId
-    """Which of the members the receiver is."""
+    """The receiver's node id."""
     members: str
-    """Each as ID=HOST:PORT, with commas between."""
+    """The initial members as a comma-separated list of ID=HOST:PORT."""
     shards: int
     replicas: int
 
     @property
     def cluster_id(self) -> str:
-        """The cluster's name."""
+        """The id of the new cluster."""
         return new_cluster_id(self.members, self.shards, self.replicas if self.shards > 1 else 0)
 
 
@@ -52,15 +52,15 @@ def read_members(text: str) -> dict[NodeId, str]:
             shown = word if redact(text) == text else redact(text)  # A password may contain commas.
             raise ValueError(f"'{shown}' is not ID=HOST:PORT")
         if NodeId(int(number)) in members:
-            raise ValueError(f"the node {number} is there twice")
+            raise ValueError(f"node id {number} is listed twice")
         if address in members.values():
-            raise ValueError(f"the address {address} is there twice")
+            raise ValueError(f"the address {address} is listed twice")
         members[NodeId(int(number))] = address
     return members
 
 
 def read_call(argv: list[bytes]) -> Call:
-    """The call that the words of REDRAFT INVITE make. Raises CommandError."""
+    """Parse the arguments of REDRAFT INVITE. Raises CommandError."""
     if len(argv) != 3:
         raise CommandError("ERR wrong number of arguments for 'redraft|invite' command")
     address = argv[2].decode("latin-1")
@@ -72,12 +72,12 @@ def read_call(argv: list[bytes]) -> Call:
 
 
 def read_invitation(argv: list[bytes]) -> Invitation:
-    """The invitation that the words of REDRAFT FOUND make. Raises CommandError."""
+    """Parse the arguments of REDRAFT FOUND. Raises CommandError."""
     if len(argv) != ARITY:
         raise CommandError("ERR wrong number of arguments for 'redraft|found' command")
-    node = parse.integer_in(argv[2], 1, (1 << 63) - 1, "ERR a node id is a whole number from 1 on")
+    node = parse.integer_in(argv[2], 1, (1 << 63) - 1, "ERR node id must be a positive integer")
     shards = parse.integer_in(argv[4], 1, MOST_SHARDS, f"ERR a cluster has 1 to {MOST_SHARDS} shards")
-    replicas = parse.integer_in(argv[5], 1, MOST_REPLICAS, f"ERR a shard is on 1 to {MOST_REPLICAS} nodes")
+    replicas = parse.integer_in(argv[5], 1, MOST_REPLICAS, f"ERR a shard has 1 to {MOST_REPLICAS} replicas")
     members = argv[3].decode("latin-1")
     try:
         if NodeId(node) not in read_members(members):
@@ -88,7 +88,9 @@ def read_invitation(argv: list[bytes]) -> Invitation:
 
 
 def new_cluster_id(members: str, shards: int, replicas: int) -> str:
-    """The name of a new cluster, which all of its nodes find without asking each other. `replicas` is 0 where every
-    node holds every shard."""
+    """Derive a cluster id from the bootstrap parameters. `replicas` is 0 if every node holds every shard.
+
+    Each initial member computes the id independently, so the hashed text must be the same in all versions.
+    """
     founded = members + (f" of {shards} shards, each on {replicas} nodes" if replicas else "")
     return hashlib.sha1(founded.encode()).hexdigest()

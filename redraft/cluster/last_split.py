@@ -1,14 +1,13 @@
-"""A shard's last split, as the versions of the config table show it: by this a node knows a split that is said twice.
+"""Finds a shard's last split in the metadata history, to detect a repeated split request.
 
-Theory. "Divide shard 1 into four" names no end state, so to do it twice would leave seven shards. The table does not
-note splits, but every node has all its versions. A split is a version that begins moves from a shard to shards without
-slots. It is the shard's *last split* as long as no later move has begun to take slots from the shard, and the shard
-has, or will have, just the slots that the split leaves it. So after a merge, or a cancel of one of the split's moves,
-the shard has no last split.
+"Split shard 1 into four" is not idempotent: running it twice leaves seven shards. The metadata does not record splits,
+but every node has all its versions. A split is a version that starts migrations from one shard to shards without slots.
+It remains the shard's *last split* while no later migration takes slots from the shard, and the shard has, or will
+have, exactly the slots the split left it. A merge, or cancelling one of the split's migrations, ends that.
 
-What this leaves out: who asked. A split that `auto-split` made counts, and so does a move to a shard without slots.
-Nothing here is part of the state machine; a node whose table is old is stopped by `SplitShard.last_move` and
-`SplitShard.epoch`, and catches up before it says that there is nothing to do.
+The requester is not tracked, so `auto-split` and a plain migration to an empty shard count too. This is not part of the
+state machine. `SplitShard.last_move` and `SplitShard.epoch` reject requests based on stale metadata, and a node catches
+up before it reports that there is nothing to do.
 """
 
 from __future__ import annotations
@@ -23,20 +22,20 @@ from redraft.slots import in_ranges
 
 
 class LastSplit(NamedTuple):
-    """How a shard was divided, or is being divided."""
+    """A completed or ongoing split of a shard."""
 
     parts: list[list[int]]
-    """The slots that the shard keeps, and then those that each move takes."""
+    """The slots the shard keeps, followed by the slots of each migration."""
     moves: list[int]
-    """The numbers of its moves, in order."""
+    """The ids of the split's migrations, in order."""
 
     def slots(self) -> list[int]:
-        """The slots that the shard had before, in order."""
+        """Return the shard's slots before the split, sorted."""
         return sorted(slot for part in self.parts for slot in part)
 
 
 def maybe_last_split(tables: Sequence[Table], group: GroupId) -> LastSplit | None:
-    """The last split of a shard that the newest of all versions of the table has. O(versions + slots)."""
+    """Return the last split of `group`, which must exist in the latest of `tables`. O(versions + slots)."""
     for after, before in pairwise(reversed(tables)):
         numbers = range(before.last_move + 1, after.last_move + 1)
         begun = {number: each for number, each in after.moves.items() if number in numbers} if numbers else {}

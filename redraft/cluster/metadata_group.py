@@ -1,10 +1,9 @@
-"""The config group's member on this node: the log of the config table's changes, and the table as of each of them.
+"""This node's replica of the metadata group: the log of metadata changes and every resulting version.
 
-Its log is never cut: the table is small and changes rarely, so the log *is* the state, a new node is sent all of it,
-and every version can be asked for. Whoever wants a change made proposes it under a number of its own choice, and finds
-out what became of it when the entry is applied on its own node, wherever the leader is.
+The metadata is small and rarely changes, so the log is never compacted and new nodes receive all of it. A proposer tags
+its change with a number and learns the result when it applies the entry locally, whichever node leads.
 
-Invariant: `tables` has all versions, in order.
+Invariant: `tables` holds all versions, in order.
 """
 
 from __future__ import annotations
@@ -28,17 +27,17 @@ log = logging.getLogger("redraft.cluster")
 
 
 class Proposal(msgspec.Struct, frozen=True, array_like=True):
-    """A change, as it stands in the log."""
+    """The payload of a metadata log entry."""
 
     origin: NodeId
-    """The node that asks for it."""
+    """The proposing node."""
     number: int
     """A random number, by which the origin recognises its proposal in the log."""
     change: Change
 
 
 class Decided(msgspec.Struct, frozen=True):
-    """A proposal was applied: it made the newest version, or was refused."""
+    """The result of an applied proposal. `refusal` is empty unless it was rejected."""
 
     proposal: Proposal
     refusal: str = ""
@@ -53,34 +52,34 @@ def decode_proposal(data: bytes) -> Proposal:
     try:
         return _decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise DamagedDataError(f"a change of the config table that cannot be read: {error}") from error
+        raise DamagedDataError(f"cannot decode metadata change: {error}") from error
 
 
 class ConfigGroup:
-    """One replica of the config table."""
+    """One replica of the cluster metadata."""
 
     group = CONFIG_GROUP
 
     def __init__(self, raft: RaftNode, knows: int = NEWEST) -> None:
         self.raft = raft
         self.knows = knows
-        """The newest feature level that this node's version knows."""
+        """The highest feature level this node supports."""
         self.tables = [Table()]
-        """All versions of the table, from the empty one on."""
+        """All metadata versions, starting with the empty one."""
         self.added_at: dict[GroupId, Index] = {}
-        """The index of the entry that has added each shard to the table."""
+        """The index of the entry that created each shard."""
         self._applied: set[tuple[NodeId, int]] = set()
         """The origin and the number of each proposal that was applied."""
 
     @property
     def table(self) -> Table:
-        """The newest version that is known here."""
+        """The latest locally applied metadata version."""
         return self.tables[-1]
 
     def propose(self, proposal: Proposal) -> bool:
-        """Put a proposal into the log, unless it is there; False where this node cannot now.
+        """Append a proposal unless it is already in the log. Return False if this node cannot propose now.
 
-        A node that is behind asks again for what was done long ago. A second entry could undo a newer change.
+        A lagging node may retry an old proposal, and a duplicate entry could undo a newer change.
         """
         if self.raft.leader is None:
             return False
@@ -90,13 +89,13 @@ class ConfigGroup:
         try:
             self.raft.propose(data)
         except RaftError as error:
-            log.debug("a change of the config table has to wait: %s", error)
+            log.debug("metadata change deferred: %s", error)
             return False
         return True
 
     def apply_committed(self, ready: Ready) -> list[Decided]:
-        """Apply the committed entries of a Ready; what became of the proposals in them. Raises StorageError where this
-        version does not know what the cluster uses."""
+        """Apply a Ready's committed entries and return the results of their proposals. Raises StorageError if this
+        version does not support the cluster's feature level."""
         decided = []
         for entry in ready.committed:
             if entry.kind is EntryKind.NORMAL:
@@ -117,23 +116,24 @@ class ConfigGroup:
             return Decided(proposal, str(error))
         if table.level > self.knows:
             raise StorageError(
-                f"the cluster is at feature level {table.level}, and this version knows {self.knows}: start a newer one"
+                f"the cluster is at feature level {table.level}, but this version supports only {self.knows}; "
+                "upgrade this node"
             )
         if table is not self.table:
-            log.debug("config table, version %d: %s", table.version, proposal.change)
+            log.debug("cluster metadata version %d: %s", table.version, proposal.change)
             self.tables.append(table)
         return Decided(proposal)
 
     def being_dropped(self) -> tuple[NodeId, ...]:
-        """The nodes that unapplied entries drop from the table. Even if such an entry is never committed, its node
-        votes in no group any more: a leader proposes a `Drop` only then."""
+        """Return the nodes removed by unapplied entries. They no longer vote in any group even if those entries never
+        commit, because a leader proposes `Drop` only after that point."""
         if not self.table.leaving():
             return ()
         changes = [decode_proposal(each.data).change for each in self.raft.unapplied() if each.kind is EntryKind.NORMAL]
         return tuple(change.node for change in changes if isinstance(change, Drop))
 
     def leads(self) -> bool:
-        """Whether this node leads the group and has applied all that earlier leaders did."""
+        """Whether this node leads the group and has applied all entries of earlier terms."""
         leader = self.raft.leader
         return leader is not None and self.raft.status().applied_index >= leader.first_index
 

@@ -1,9 +1,9 @@
-"""What a group's leader does next so that its group's members are those that the config table wants.
+"""Chooses a leader's next step in reconciling its group's membership with the cluster metadata.
 
-One step at a time, each safe by itself: whoever leads next goes on from what it finds. New members come as learners,
-and vote when they have caught up; a member that leaves with a successor is replaced in one joint change; a leader that
-is to go hands over first, so that nobody waits for an election. Members that do not answer are removed first, and none
-is removed unless a majority of the remaining voters answers.
+Each step is safe on its own, so a new leader can resume from any point. New members join as learners and are promoted
+once caught up. A member with a successor is replaced in one joint change. A departing leader first transfers
+leadership, to avoid an election timeout. Unresponsive members are removed first, and only if a majority of the
+remaining voters is responsive; that condition applies to every removal.
 """
 
 from __future__ import annotations
@@ -18,9 +18,11 @@ from redraft.raft.messages import OUTSIDE, ConfState
 
 
 def first_members(node: NodeId, founders: Collection[NodeId], group: GroupId, shards: int, copies: int) -> ConfState:
-    """The configuration that a node's log of a group begins with: the members at the cluster's founding. Where a shard
-    is not on every node (`copies`), nodes that do not hold it then, or join later, are outside. (A node that founds
-    the cluster alone has no `founders`, and gets the empty configuration.)"""
+    """Return the initial configuration of a group's log on `node`: the membership at bootstrap.
+
+    With a replication factor (`copies`), nodes without an initial replica start as non-members. A node that bootstraps
+    alone has no `founders` and gets the empty configuration.
+    """
     if not founders:
         return ConfState()
     if group == CONFIG_GROUP or not copies:
@@ -30,7 +32,7 @@ def first_members(node: NodeId, founders: Collection[NodeId], group: GroupId, sh
 
 
 class HandOver(NamedTuple):
-    """Give leadership to another voter."""
+    """A step that transfers leadership to another voter."""
 
     to: NodeId
 
@@ -43,11 +45,11 @@ def next_step(
     own: NodeId,
     helpless: Collection[NodeId] = (),
 ) -> ConfChange | HandOver | None:
-    """The next step of a group's leader `own`; None when there is nothing to do, or something must come first.
+    """Return the next step for the leader `own`, or None if there is nothing to do yet.
 
-    `wanted` are the nodes that shall be members, those of `leaving` (each with its successor) among them or
-    not; `caught_up` those that have nearly all of the log and answer. No member waits for a successor that is
-    `helpless`: such a node cannot vote until an absent voter is back, which may never come, and may have to leave next.
+    `wanted` is the desired membership, which may include `leaving` nodes (mapped to their successors). `caught_up`
+    nodes are responsive and have nearly the full log. Removal does not wait for a successor in `helpless`: it cannot
+    vote until an absent voter returns, and that voter may have to be removed next.
     """
     if conf.outgoing:
         return None
@@ -63,7 +65,7 @@ def next_step(
         if heirs and not ready:
             return HandOver(heirs[0])
         if not heirs and ready:
-            # The first other voter: it can be handed over to afterwards.
+            # Promote a voter that can then take over leadership.
             return ConfChange((MemberChange(ChangeKind.ADD_VOTER, ready[0]),))
     # A step adds one voter; if that is a successor, it also removes the member that it replaces.
     if ready:
@@ -122,7 +124,7 @@ def _goes(
     leaving: Mapping[NodeId, NodeId],
     ready: Collection[NodeId],
 ) -> bool:
-    """Whether a member can be taken out now."""
+    """Whether a member can be removed now."""
     if node not in leaving:
         return node not in wanted
     successor = leaving[node]

@@ -1,5 +1,4 @@
-"""What is to be moved so that a cluster's replicas are spread as they should be (`cluster.replica_placement`): a step at a time,
-and each follows from the config table that there is then."""
+"""Plans replica moves toward the goals in `cluster.replica_placement`, one step at a time from the current metadata."""
 
 from __future__ import annotations
 
@@ -13,11 +12,12 @@ from redraft.ids import GroupId, NodeId
 
 
 def next_place(table: Table, gone: Collection[NodeId] = (), silent: Collection[NodeId] = ()) -> Place | None:
-    """The next change of a shard's nodes; None if none is needed.
+    """Return the next placement change, or None if none is needed.
 
     Replicas on `gone` nodes are rebuilt elsewhere if a node is available; otherwise they stay, since their nodes may
-    come back. `silent` nodes are given nothing. If a leaving node's replica was to go to a node that is now silent, the
-    leaving node's successor gets it instead."""
+    return. `silent` nodes receive no replicas. If a leaving node's replica was assigned to a node that is now silent,
+    it is reassigned to the leaving node's successor.
+    """
     able = {node: record.zone for node, record in table.nodes.items() if not record.leaving and node not in gone}
     for leaving, successor in table.leaving().items():
         for group, shard in table.shards.items():
@@ -38,14 +38,14 @@ def next_place(table: Table, gone: Collection[NodeId] = (), silent: Collection[N
 def _with_gone(
     table: Table, group: GroupId, replicas: tuple[NodeId, ...], gone: Collection[NodeId]
 ) -> tuple[NodeId, ...]:
-    """`replicas`, together with those of the shard's present nodes that are `gone` and cannot be replaced yet."""
+    """Return `replicas` plus the shard's current `gone` nodes that cannot be replaced yet."""
     staying = [node for node, record in table.nodes.items() if not record.leaving]
     kept = [node for node in table.shards[group].replicas if node in gone and node in staying]
     return tuple(sorted((*replicas, *kept[: max(0, min(table.copies, len(staying)) - len(replicas))])))
 
 
 def plan(table: Table, silent: Collection[NodeId] = ()) -> list[tuple[tuple[NodeId, ...], Place]]:
-    """All steps, each with the nodes that have held the shard until then."""
+    """Return all placement steps, each paired with the shard's replica nodes before the step."""
     found = []
     while (place := next_place(table, (), silent)) is not None:
         shard = table.shards[place.group]

@@ -1,4 +1,4 @@
-"""What the config table knows of each node, of each shard, and of a recovery."""
+"""Cluster metadata records for nodes, shards and recovery state."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ ALL_SLOTS = ((0, SLOT_COUNT - 1),)
 
 
 def slot_ranges(shards: int) -> list[tuple[int, int]]:
-    """The first and the last slot of each of so many shards: all have as many, but for one more or less.
+    """Divide the slots evenly among `shards` shards and return the inclusive ranges.
 
     >>> slot_ranges(3)
     [(0, 5461), (5462, 10922), (10923, 16383)]
@@ -25,7 +25,7 @@ def slot_ranges(shards: int) -> list[tuple[int, int]]:
 
 
 def first_slots(group: GroupId, first_shards: int) -> SlotRanges:
-    """The slots that a shard had when it was made, in a cluster that was founded with so many shards."""
+    """Return a shard's initial slots in a cluster bootstrapped with `first_shards` shards."""
     place = group - FIRST_SHARD_GROUP
     return (slot_ranges(first_shards)[place],) if place < first_shards else ()
 
@@ -36,39 +36,38 @@ class NodeRecord(msgspec.Struct, frozen=True, array_like=True):
     address: str
     """HOST:PORT."""
     incarnation: str = ""
-    """The random name of its directory; empty until the node has announced it."""
+    """Random id of the node's data directory; empty until the node announces it."""
     leaving: bool = False
-    """Whether the node is to be taken out of every group, and then out of the table."""
+    """Whether the node is being removed, first from every group and then from the metadata."""
     successor: NodeId = NO_NODE
-    """The node that takes its place. The old one stays until that one votes."""
+    """The replacement node. The leaving node stays until its successor is a voter."""
     level: int = FIRST
-    """The newest feature level that its version knows, as it has announced."""
+    """The highest feature level the node has announced support for."""
     zone: str = ""
-    """The name of what may fail with all nodes in it at once (a rack, a data centre); empty where that is not told."""
+    """The node's failure domain, such as a rack or data center; empty if not configured."""
 
 
 class ShardRecord(msgspec.Struct, frozen=True, array_like=True):
-    """A shard of the data."""
+    """A shard's slots and replica placement."""
 
     slots: SlotRanges
     replicas: tuple[NodeId, ...]
-    """The nodes that hold it, or shall, in the order of their ids."""
+    """The desired replica nodes, sorted by id."""
     epoch: int = 1
-    """Rises with each change of its slots. A request with an earlier epoch may be for slots that the shard has no
-    more."""
+    """Incremented when the shard's slots change. A request with an older epoch may target slots that have moved."""
     leaving: tuple[NodeId, ...] = ()
-    """Nodes that are to be taken out of its group."""
+    """Nodes awaiting removal from the shard's Raft group."""
     left: tuple[NodeId, ...] = ()
-    """Nodes that were taken out of its group, and still have its data."""
+    """Removed nodes that have not yet deleted the shard's data."""
     placed: int = 0
-    """The version of the table that named its `replicas`; 0 while they are the first ones."""
+    """The metadata version that set `replicas`; 0 for the initial placement."""
 
 
 class Recovery(IntEnum):
-    """How far the recovery of a cluster from a survivor has come (`node.migration.slot_recovery`)."""
+    """Progress of slot ownership recovery after `redraft recover` (`node.migration.slot_recovery`)."""
 
     NONE = 0
     BEGUN = 1
-    """Its shards' logs may not agree on who owns which slots."""
+    """The shards' logs may disagree about slot ownership."""
     DECIDED = 2
-    """The table says who owns which slots, and the shards are being told."""
+    """The metadata has the final ownership, which is being written to the shards."""

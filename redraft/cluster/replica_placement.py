@@ -1,16 +1,15 @@
-"""Which nodes shall hold which shards, where each shard has so many replicas and not one on every node. Pure functions
-of the config table: whoever asks finds the same.
+"""Replica and leader placement for clusters with a replication factor. Every node computes the same result.
 
 The goals, in order of priority:
 
-1. each shard has as many replicas as the table says, or as there are nodes that can hold one;
-2. they are in different zones, as far as there are any;
-3. all nodes hold the same number of replicas, give or take one;
-4. as few replicas move as that takes: a replica goes from a fuller node to an emptier one, and never back.
+1. Each shard has the configured number of replicas, limited by the eligible nodes.
+2. A shard's replicas are in different zones where possible.
+3. Replica counts per node differ by at most one.
+4. As few replicas as possible move, and only from more loaded to less loaded nodes.
 
-A replica is moved by a step that names the shard's new nodes (`changes.Place`); the shard's leader brings the group in
-line (`placement.next_step_of_shard`). Leaders are spread as well: each shard has a *home*, one of its nodes, and no
-node is the home of two shards more than another to which it could give one.
+A `changes.Place` sets a shard's new nodes, and its leader reconciles the group (`placement.next_step_of_shard`). Each
+shard also has a *preferred leader* among its replicas. No node is preferred for two more shards than another node that
+could take one over.
 """
 
 from __future__ import annotations
@@ -23,14 +22,14 @@ from redraft.ids import GroupId, NodeId
 
 
 class Record(Protocol):
-    """What is asked of a shard's record."""
+    """The part of a shard record that placement reads."""
 
     @property
     def replicas(self) -> tuple[NodeId, ...]: ...
 
 
 def first_replicas(nodes: Collection[NodeId], shards: int, copies: int) -> list[tuple[NodeId, ...]]:
-    """The nodes of each shard of a new cluster, dealt out in turn; all of them where `copies` is 0.
+    """Assign a new cluster's replicas round-robin. With `copies` 0, every node holds every shard.
 
     >>> first_replicas([1, 2, 3, 4], 3, 2)
     [(1, 2), (3, 4), (1, 2)]
@@ -45,10 +44,11 @@ def first_replicas(nodes: Collection[NodeId], shards: int, copies: int) -> list[
 
 
 class Spreading:
-    """A working copy of the placement of all replicas, on which moves are planned.
+    """A working copy of the replica placement, used to plan moves.
 
-    `able` are the nodes that may hold replicas, with their zones; `busy` names the nodes that cannot be given a shard
-    yet, and `members` those that still have its data."""
+    `able` maps eligible nodes to their zones. For each shard, `busy` lists the nodes that cannot receive it yet and
+    `members` those that still have its data.
+    """
 
     def __init__(
         self,
@@ -68,11 +68,11 @@ class Spreading:
             self._loads.update(replicas)
 
     def replicas(self, group: GroupId) -> tuple[NodeId, ...]:
-        """The nodes of a shard, as it was moved so far."""
+        """Return a shard's replica nodes after the moves planned so far."""
         return tuple(sorted(self._shards[group]))
 
     def give(self, group: GroupId, node: NodeId) -> None:
-        """Have a node hold a shard, if it can."""
+        """Assign a replica of `group` to `node` if it can take one."""
         if self._may_hold(group, node):
             self._shards[group].append(node)
             self._loads[node] += 1
@@ -133,7 +133,7 @@ class Spreading:
         return node not in self._shards[group] and node not in self._busy.get(group, ())
 
     def _zone_is_taken(self, replicas: Iterable[NodeId], node: NodeId) -> bool:
-        """Whether a node is in the zone of one of the others. Those without a zone are each in one of their own."""
+        """Whether `node` shares a zone with any of `replicas`. A node without a zone shares with none."""
         zone = self._able[node]
         return bool(zone) and any(self._able[each] == zone for each in replicas)
 
@@ -142,7 +142,7 @@ class Spreading:
 
 
 def homes(shards: Mapping[GroupId, Record], able: Collection[NodeId]) -> dict[GroupId, NodeId]:
-    """The node that should lead each shard, of those that are `able` to; shards without such a node have none."""
+    """Return each shard's preferred leader among the `able` nodes, omitting shards that have no candidate."""
     found: dict[GroupId, NodeId] = {}
     loads = Counter(dict.fromkeys(able, 0))
     may_lead = {group: [node for node in shards[group].replicas if node in loads] for group in sorted(shards)}
@@ -161,8 +161,8 @@ def homes(shards: Mapping[GroupId, Record], able: Collection[NodeId]) -> dict[Gr
 def _path_to_less(
     found: Mapping[GroupId, NodeId], may_lead: Mapping[GroupId, list[NodeId]], loads: Counter[NodeId]
 ) -> list[tuple[GroupId, NodeId]] | None:
-    """A chain of shards, each with its new home, by which a node is the home of one shard less, and a node with at
-    least two fewer is the home of one more; None if there is no such chain."""
+    """Find an augmenting path: (shard, new leader) pairs that shift one leadership to a node with at least two fewer.
+    Return None if there is none."""
     for start in sorted(loads, key=lambda node: (-loads[node], node)):
         came: dict[NodeId, tuple[GroupId, NodeId]] = {}
         queue = deque([start])

@@ -1,12 +1,12 @@
-"""Slots on their way from one shard to another, as the config table has them.
+"""Slot migrations as recorded in the cluster metadata.
 
-Theory. The table says which slots are to go where; the source's leader carries that out (`node.migration.task`) and tells
-the table when a move is over. Who owns a slot at any moment is in the shards' own logs (`keyspace.ownership`), not
-here: the table only tells whom to ask. Moves that have a shard in common are made one after the other, in the order of
-their numbers; others at the same time.
+The metadata lists the requested migrations. The source shard's leader runs each one (`node.migration.task`) and records
+its end. The shards' own logs are authoritative for slot ownership (`keyspace.ownership`); the metadata is only a
+routing hint. Migrations that share a shard run in id order, and others run concurrently.
 
-Each function makes the next state of the moves, or of the shards, from the last one. A move that is made already is no
-error. Invariant (`check`): no slot is in two moves, and each is still of the source that its move names.
+The functions are pure, and repeating a request is not an error.
+
+Invariant (`check`): no slot is in two migrations, and each migrating slot still belongs to its source.
 """
 
 from __future__ import annotations
@@ -22,96 +22,98 @@ from redraft.slots import SlotRanges, in_ranges, ranges_of
 
 
 class RefusedError(RedraftError):
-    """A change cannot be made; the message is for people."""
+    """A metadata change was rejected. The message is shown to the user."""
 
 
 class SlotMove(msgspec.Struct, frozen=True, array_like=True):
-    """A move that is not over."""
+    """A pending or running slot migration."""
 
     slots: SlotRanges
     source: GroupId
     to: GroupId
     is_cancelled: bool = False
-    """Whether it shall end without having moved anything, if that can still be."""
+    """Whether cancellation was requested. It may come too late to take effect."""
 
 
 class MoveSlots(msgspec.Struct, frozen=True, array_like=True, tag="move"):
-    """Slots are to belong to a shard, wherever they are now."""
+    """Migrates slots to a shard from their current owners."""
 
     slots: SlotRanges
     to: GroupId
     emptied: GroupId | None = None
-    """For a merge, the shard that is to give all its slots. From feature level `FRESH_PLANS` on, the table takes those
-    that the shard has then, and not `slots`, which the proposer may have from an old table."""
+    """For a merge, the shard to empty. From feature level `FRESH_PLANS`, its slots at apply time override `slots`,
+    which may be based on stale metadata."""
 
 
 class SplitShard(msgspec.Struct, frozen=True, array_like=True, tag="split"):
-    """Slots of a shard are to go to other shards: to those that have no slots, or else to new ones."""
+    """Splits a shard, reusing shards without slots as destinations before creating new ones."""
 
     group: GroupId
     parts: tuple[SlotRanges, ...]
-    """What each of the others gets."""
+    """The slots for each destination shard."""
     last_move: int
-    """The highest number that any move had when this was asked for, so that asking twice splits the shard once."""
+    """The highest migration id at request time, so that a retry cannot split the shard twice."""
     epoch: int | None = None
-    """The shard's epoch in the table by which `parts` were planned. It counts from feature level `FRESH_PLANS` on."""
+    """The shard's epoch when `parts` was planned. Checked from feature level `FRESH_PLANS`."""
 
 
 class CancelMove(msgspec.Struct, frozen=True, array_like=True, tag="cancel"):
-    """A move is not wanted any more."""
+    """Requests cancellation of a migration."""
 
     move: int
 
 
 class Settle(msgspec.Struct, frozen=True, array_like=True, tag="settle"):
-    """After a recovery: what each shard owns from now on, whatever moves were under way."""
+    """Sets every shard's slots after a recovery and discards all pending migrations."""
 
     slots: dict[GroupId, SlotRanges]
     epoch: int
-    """Higher than all that any shard has had."""
+    """An epoch higher than any shard has had."""
     last_move: int
-    """Higher than the number of any move."""
+    """An id higher than that of any earlier migration."""
 
 
 class Settled(msgspec.Struct, frozen=True, array_like=True, tag="settled"):
-    """All shards' logs say what `Settle` does."""
+    """Records that all shards have logged the ownership set by `Settle`."""
 
 
 class EndMove(msgspec.Struct, frozen=True, array_like=True, tag="end"):
-    """A move is over. Only the leader of its source knows."""
+    """Records the end of a migration. Proposed by the source shard's leader."""
 
     move: int
     is_done: bool
-    """Whether the slots are the other shard's now; else all is as it was."""
+    """Whether ownership passed to the destination. If not, nothing changed."""
     keys: int = 0
     """How many keys were copied; a key that was copied again after a change counts again."""
     size_bytes: int = 0
     pause_us: int = 0
-    """How long commands for these slots have waited."""
+    """How long commands for these slots were paused."""
     attempts: int = 0
     began_ms: int = 0
-    """When the source's leader began with it, by its clock."""
+    """Start time by the source leader's clock."""
     ended_ms: int = 0
 
 
 class EndedMove(msgspec.Struct, frozen=True, array_like=True):
-    """A move that is over, as people are told of it."""
+    """A finished migration, kept for status output."""
 
     move: SlotMove
     end: EndMove
 
 
 HAVE_BEGUN = "slots have begun to move meanwhile: look again, and say it again"
-"""The refusal of a split whose `last_move` or `epoch` is out of date."""
+"""Rejects a split with a stale `last_move` or `epoch`. Released CLI versions match this text."""
 IS_DIVIDED = "is divided so already"
-"""Part of the refusal of a split that repeats one that is over (`last_split`)."""
+"""Part of the error for a repeated split (`last_split`). Released CLI versions match this text."""
 Moves = Mapping[int, SlotMove]
-"""The moves under way, by their numbers."""
+"""The unfinished migrations by id."""
 
 
 def begin(moves: Moves, last: int, change: MoveSlots, owned: Mapping[GroupId, SlotRanges]) -> dict[int, SlotMove]:
-    """The moves with those that bring slots to a shard: one for each shard that has some. `last` is the highest number
-    that any move ever had, `owned` has the slots of all shards. Raises RefusedError."""
+    """Return `moves` plus one new migration per shard that owns requested slots. Raises RefusedError.
+
+    `last` is the highest migration id so far, and `owned` maps every shard to its slots.
+    """
     if change.to not in owned:
         raise RefusedError(f"there is no shard {change.to}")
     refuse_malformed(change.slots)
@@ -119,7 +121,7 @@ def begin(moves: Moves, last: int, change: MoveSlots, owned: Mapping[GroupId, Sl
     for number, move in moves.items():
         under_way = wanted & in_ranges(move.slots)
         if under_way and (move.to != change.to or move.is_cancelled):
-            raise RefusedError(f"move {number} has slot {min(under_way)} on its way to shard {move.to}")
+            raise RefusedError(f"move {number} is already migrating slot {min(under_way)} to shard {move.to}")
         wanted -= under_way
     leaving = in_ranges(change.slots) & in_ranges(owned[change.to])
     refuse_under_way({number: move for number, move in moves.items() if move.source == change.to}, leaving)
@@ -132,32 +134,34 @@ def begin(moves: Moves, last: int, change: MoveSlots, owned: Mapping[GroupId, Sl
 
 
 def to_be_merged(moves: Moves, emptied: GroupId, owned: Mapping[GroupId, SlotRanges]) -> SlotRanges:
-    """The slots that must leave a shard so that it has none. Raises RefusedError while it may still get others."""
+    """Return the slots a merge must take from `emptied`. Raises RefusedError if slots are migrating into it."""
     if emptied not in owned:
         raise RefusedError(f"there is no shard {emptied}")
     for number, move in moves.items():
         if move.to == emptied and move.is_cancelled:
-            raise RefusedError(f"move {number} may still bring slots to shard {emptied}: wait for its end")
+            raise RefusedError(f"move {number} may still add slots to shard {emptied}; wait for it to finish")
         if move.to == emptied:
-            raise RefusedError(f"move {number} brings slots to shard {emptied}: wait for its end, or cancel it")
+            raise RefusedError(
+                f"move {number} is migrating slots to shard {emptied}; wait for it to finish or cancel it"
+            )
     return owned[emptied]
 
 
 def refuse_malformed(slots: SlotRanges) -> None:
-    """Raises RefusedError if there is no range, or one that is not a range of slots."""
+    """Raise RefusedError if `slots` is empty or contains an invalid range."""
     if not slots or not all(0 <= first <= last < SLOT_COUNT for first, last in slots):
-        raise RefusedError(f"slots are whole numbers from 0 to {SLOT_COUNT - 1}")
+        raise RefusedError(f"slots must be integers from 0 to {SLOT_COUNT - 1}")
 
 
 def refuse_under_way(moves: Moves, slots: frozenset[int]) -> None:
-    """Raises RefusedError if one of the moves has any of the slots."""
+    """Raise RefusedError if any of `slots` is already migrating."""
     for number, move in moves.items():
         if under_way := slots & in_ranges(move.slots):
-            raise RefusedError(f"move {number} has slot {min(under_way)} on its way to shard {move.to}")
+            raise RefusedError(f"move {number} is already migrating slot {min(under_way)} to shard {move.to}")
 
 
 def into_parts(slots: list[int], count: int) -> list[list[int]]:
-    """Slots in so many parts, in order; all have as many, but for one more or less.
+    """Divide `slots` into `count` consecutive parts whose sizes differ by at most one.
 
     >>> into_parts([0, 1, 2, 7, 8], 2)
     [[0, 1, 2], [7, 8]]
@@ -167,13 +171,13 @@ def into_parts(slots: list[int], count: int) -> list[list[int]]:
 
 
 def idle(moves: Moves, owned: Mapping[GroupId, SlotRanges]) -> list[GroupId]:
-    """The shards that have no slots, and shall not get any."""
+    """Return the shards that own no slots and are in no migration."""
     busy = {group for move in moves.values() for group in (move.source, move.to)}
     return [group for group, slots in owned.items() if not slots and group not in busy]
 
 
 def active(moves: Moves) -> list[int]:
-    """The moves that may be carried out now: those that have no shard in common with an earlier move."""
+    """Return the migrations that may run now because they share no shard with an earlier one."""
     busy: set[GroupId] = set()
     found = []
     for number, move in sorted(moves.items()):

@@ -1,23 +1,19 @@
-"""The config table: which nodes there are, which shards, and who holds a replica of what.
+"""Cluster metadata: nodes, shards and replica placement.
 
-It is the state machine of the config group: a `Change` in its log makes the next version of the table or is refused,
-the same on every node. Nothing else decides who belongs to the cluster; each group's leader only brings its group's
-members in line with the newest version (`placement`). A change that is made already is no error, so that whoever is not
-sure whether a change was made asks again.
+This is the metadata group's state machine. Each logged `Change` deterministically produces the next version or is
+rejected. It is the only authority on cluster membership; each group's leader reconciles its group with the latest
+version (`placement`). Changes are idempotent, so a proposer unsure of the outcome can retry.
 
-A node's *incarnation* is drawn when its directory is made. A node that comes back with its old id and another one has
-lost its data, and with it promises that others count on: nobody listens to it any more.
+A node's *incarnation* is generated with its data directory. A node that returns with the same id and a new incarnation
+has lost Raft state that its peers rely on, so they reject it.
 
-A cluster has so many *copies* of each shard (`Table.copies`), or one on every node. Where there are fewer than nodes, a
-shard's record says who shall hold it, and who held it before: nodes that are still to be taken out of its group, and
-nodes that were taken out and still have its data. These are about to delete the data, so a node can be given the shard
-again only when it has done so.
+Each shard has `Table.copies` replicas, or one on every node. With fewer replicas than nodes, a shard's record lists the
+desired nodes, the nodes awaiting removal, and the removed nodes that still have data. A removed node can receive the
+shard again only after it has deleted that data.
 
-Invariants (`check`): versions go up by one; a node's id is never given twice; every replica is on a node of the table;
-at most one node is leaving; nobody holds a shard and has left it; the feature level never falls, and all nodes have
-announced that they know it.
-
-The file is long because the rule of every change is here, beside the invariants that each must keep.
+Invariants (`check`): versions increase by one; node ids are never reused; every replica is on a known node; at most one
+node is leaving; no node both holds and has left a shard; the feature level never decreases, and every node has
+announced support for it.
 """
 
 from __future__ import annotations
@@ -63,33 +59,33 @@ MOST_ENDED = 16
 
 
 class Table(msgspec.Struct, frozen=True, array_like=True):
-    """One version of the table."""
+    """One immutable version of the cluster metadata."""
 
     version: int = 0
-    """The number of this version; 0 while the cluster is not founded."""
+    """The version number; 0 before bootstrap."""
     nodes: dict[NodeId, NodeRecord] = {}
     shards: dict[GroupId, ShardRecord] = {}
     last_node: NodeId = NO_NODE
-    """The highest id that any node was ever given."""
+    """The highest node id ever assigned."""
     level: int = FIRST
-    """The feature level of the cluster: commands up to it may be called."""
+    """The cluster's feature level. Commands of higher levels are rejected."""
     copies: int = 0
-    """How many replicas each shard shall have; 0: one on every node."""
+    """Replicas per shard; 0 means one on every node."""
     moves: dict[int, SlotMove] = {}
-    """Slots that are on their way to another shard (`slot_moves`), by the number of the move."""
+    """The unfinished slot migrations by id (`slot_moves`)."""
     last_move: int = 0
-    """The highest number that any move ever had."""
+    """The highest migration id ever assigned."""
     ended: tuple[EndedMove, ...] = ()
-    """The last moves that are over."""
+    """The most recently finished migrations."""
     first_shards: int = 0
-    """How many shards the cluster was founded with, if it has got others since; else 0."""
+    """The shard count at bootstrap, or 0 if no shard was added since."""
     recovery: Recovery = Recovery.NONE
     eviction_hold: bool = False
     """Whether the cluster ran a version that never evicted, and eviction has not been enabled since. Older versions
     lack this field, so it must not affect which of their changes make a new version of the table."""
 
     def after(self, change: Change) -> Table:
-        """The table after a change; this one if it is made already. Raises RefusedError."""
+        """Return the version after `change`, or `self` if it has no effect. Raises RefusedError."""
         match change:
             case Found():
                 return self._found(change)
@@ -139,7 +135,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         return structs.replace(self, version=self.version + 1, nodes=nodes, shards=shards, last_node=last_node)
 
     def _with(self, group: GroupId, shard: ShardRecord) -> Table:
-        """The next version, with another record of one shard."""
+        """Return the next version with one shard's record replaced."""
         return self._next(self.nodes, {**self.shards, group: shard})
 
     def _known(self, node: NodeId) -> NodeRecord:
@@ -166,7 +162,10 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
     def _announce(self, change: Announce) -> Table:
         record = self._known(change.node)
         if record.incarnation not in ("", change.incarnation):
-            raise RefusedError(f"node {change.node} has other data than it had; remove it, and have it join anew")
+            raise RefusedError(
+                f"node {change.node} has a different data directory than before; remove it and let it join as a new "
+                "node"
+            )
         self._check_knows(f"node {change.node}", change.level)
         said = NodeRecord(
             change.address, change.incarnation, record.leaving, record.successor, change.level, change.zone
@@ -178,11 +177,11 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
 
     def _admit(self, change: Admit) -> Table:
         if not self.version:
-            raise RefusedError("the cluster is not founded yet")
+            raise RefusedError("the cluster is not bootstrapped yet")
         if self.find(change.incarnation) is not None:
             return self
         if self.recovery:
-            raise RefusedError("the cluster is being founded anew by what was left of it: in a moment")
+            raise RefusedError("cluster recovery is in progress; try again shortly")
         for node, record in self.nodes.items():
             if record.address == change.address:
                 raise RefusedError(f"{change.address} is node {node} already; remove it first if it lost its data")
@@ -200,7 +199,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
     def _check_knows(self, who: str, level: int) -> None:
         if level < self.level:
             raise RefusedError(
-                f"{who} runs a version of feature level {level}, and the cluster is at {self.level}: start a newer one"
+                f"{who} supports only feature level {level}, but the cluster is at {self.level}; upgrade that node"
             )
 
     def _retire(self, change: Retire) -> Table:
@@ -214,9 +213,9 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         if others:
             raise RefusedError(f"a change is under way: node {others[0]} is leaving")
         if len(self.nodes) == 1:
-            raise RefusedError(f"node {change.node} is the last one")
+            raise RefusedError(f"node {change.node} is the last node in the cluster")
         if change.successor == change.node:
-            raise RefusedError(f"node {change.node} cannot take its own place")
+            raise RefusedError(f"node {change.node} cannot replace itself")
         nodes = {**self.nodes, change.node: wanted}
         return self._next(nodes, self._drained(change, nodes) if self.copies else None)
 
@@ -245,16 +244,16 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         if replicas == shard.replicas:
             return self
         if not replicas:
-            raise RefusedError("a shard cannot be without a node")
+            raise RefusedError("a shard needs at least one replica")
         for node in replicas:
             if self._known(node).leaving:
                 raise RefusedError(f"node {node} is leaving")
             if node in shard.left:
-                raise RefusedError(f"node {node} has yet to let go of what it had of shard {change.group}")
+                raise RefusedError(f"node {node} is still deleting its old replica of shard {change.group}")
         return self._with(change.group, self._replaced(shard, replicas))
 
     def _replaced(self, shard: ShardRecord, replicas: tuple[NodeId, ...]) -> ShardRecord:
-        """A shard's record with others that shall hold it; those that held it are to be taken out."""
+        """Return `shard` with new desired replicas. Nodes no longer listed are marked as leaving."""
         leaving = {*shard.leaving, *shard.replicas} - {*replicas}
         return structs.replace(shard, replicas=replicas, leaving=tuple(sorted(leaving)), placed=self.version + 1)
 
@@ -285,7 +284,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         if not self.nodes[change.node].leaving:
             raise RefusedError(f"node {change.node} is not leaving")
         if groups := self.shards_of(change.node):
-            raise RefusedError(f"node {change.node} is of shard {groups[0]} still")
+            raise RefusedError(f"node {change.node} is still a member of shard {groups[0]}")
         nodes = {node: record for node, record in self.nodes.items() if node != change.node}
         shards = {
             group: structs.replace(shard, left=_without(shard.left, change.node))
@@ -300,7 +299,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
             return self
         for node, record in self.nodes.items():
             if record.level < change.level:
-                raise RefusedError(f"node {node} runs a version of feature level {record.level}")
+                raise RefusedError(f"node {node} supports only feature level {record.level}")
         # A cluster that reached one of these levels has been evicting already.
         hold = self.eviction_hold and not EVICTIONS <= change.level < EVICTION_HOLD
         return structs.replace(self._next(self.nodes), level=change.level, eviction_hold=hold)
@@ -311,12 +310,12 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         return {group: shard.slots for group, shard in self.shards.items()}
 
     def _moving(self, moves: dict[int, SlotMove]) -> Table:
-        """The next version, with other moves."""
+        """Return the next version with the migrations replaced by `moves`."""
         return structs.replace(self._next(self.nodes), moves=moves, last_move=max(self.last_move, *moves, 0))
 
     def _move(self, change: MoveSlots) -> Table:
         if self.level < MOVES:
-            raise RefusedError("slots can be moved once all nodes run a version that knows how")
+            raise RefusedError("not all nodes support slot migration; upgrade them first")
         if change.emptied is not None and self.level >= FRESH_PLANS:
             change = MoveSlots(self.to_be_merged(change.emptied), change.to)
             if not change.slots:
@@ -330,7 +329,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
 
     def _split(self, change: SplitShard) -> Table:
         if self.level < MOVES:
-            raise RefusedError("shards can be split once all nodes run a version that knows how")
+            raise RefusedError("not all nodes support shard splits; upgrade them first")
         if change.last_move != self.last_move:
             raise RefusedError(slot_moves.HAVE_BEGUN)
         if change.group not in self.shards:
@@ -343,7 +342,7 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         for number, slots in enumerate(change.parts, self.last_move + 1):
             part = in_ranges(slots)
             if not part < owned:
-                raise RefusedError(f"shard {change.group} has not all of these slots, or no others")
+                raise RefusedError(f"shard {change.group} must own all of these slots and keep at least one other")
             to = idle.pop(0) if idle else (newest := GroupId(newest + 1))
             shards.setdefault(to, ShardRecord((), source.replicas))
             if len(shards) > MOST_SHARDS:
@@ -357,11 +356,11 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         return structs.replace(self._moving(moves), shards=shards, first_shards=first_shards)
 
     def pauses_us(self) -> list[int]:
-        """How long clients have waited in each of the last moves that were done, the newest last."""
+        """Return the client pause of each recent successful migration, oldest first."""
         return [each.end.pause_us for each in self.ended if each.end.is_done]
 
     def last_pause_us(self) -> int:
-        """How long clients have waited in the last move that was done; 0 if there is none."""
+        """Return the client pause of the last successful migration, or 0."""
         return next(reversed(self.pauses_us()), 0)
 
     def _under_way(self, number: int) -> SlotMove:
@@ -395,29 +394,29 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         settled = structs.replace(self._next(self.nodes, shards), moves={}, last_move=change.last_move)
         return structs.replace(settled, first_shards=first_shards, recovery=Recovery.DECIDED)
 
-    # Looking.
+    # Queries.
 
     def began_with(self, group: GroupId) -> SlotRanges:
-        """The slots that a shard had when it was made."""
+        """Return the slots a shard owned when it was created."""
         return first_slots(group, self.first_shards or len(self.shards))
 
     def common_level(self) -> int:
-        """The newest feature level that all nodes know, as they have announced."""
+        """Return the highest feature level that all nodes have announced support for."""
         return min((record.level for record in self.nodes.values()), default=FIRST)
 
     def may_rise_to(self, level: int) -> bool:
-        """Whether all nodes know a feature level, but for founders that have announced nothing yet."""
+        """Whether all nodes support `level`, ignoring initial members that have not announced themselves yet."""
         return all(each.level >= level for each in self.nodes.values() if each.incarnation)
 
     def find(self, incarnation: str) -> NodeId | None:
-        """The node whose directory has an incarnation."""
+        """Return the node with this incarnation, if any."""
         for node, record in self.nodes.items():
             if record.incarnation == incarnation:
                 return node
         return None
 
     def shards_of(self, node: NodeId) -> list[GroupId]:
-        """The shards whose groups a node is of, or shall be."""
+        """Return the shards of which `node` is a current or desired member."""
         return [group for group, shard in self.shards.items() if node in shard.replicas or node in shard.leaving]
 
     def spreading(self, able: dict[NodeId, str], silent: Collection[NodeId] = ()) -> Spreading:
@@ -429,12 +428,12 @@ class Table(msgspec.Struct, frozen=True, array_like=True):
         return Spreading(shards, able, self.copies, busy, members)
 
     def epoch_of(self, group: GroupId) -> int:
-        """A shard's epoch; 0 where there is no such shard."""
+        """Return a shard's epoch, or 0 for an unknown shard."""
         record = self.shards.get(group)
         return 0 if record is None else record.epoch
 
     def leaving(self) -> dict[NodeId, NodeId]:
-        """The nodes that are to leave, and who takes the place of each (or NO_NODE)."""
+        """Map each leaving node to its successor, or NO_NODE."""
         return {node: record.successor for node, record in self.nodes.items() if record.leaving}
 
     def check(self) -> None:

@@ -1,1 +1,1 @@
-"""Consensus, pure: no socket, file, thread or clock; the same state and input give the same output."""
+"""The Raft core. It is deterministic and uses no sockets, files, threads or clocks."""

@@ -1,4 +1,4 @@
-"""What a Raft group refuses. None of these is ever a client's reply; the shard decides what to say."""
+"""Errors of the Raft core. Clients never see them directly; the shard chooses the reply."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from redraft.ids import NodeId
 
 
 class RaftError(RedraftError):
-    """A refusal by the core."""
+    """Base class for errors of the Raft core."""
 
 
 class NotLeaderError(RaftError):
-    """Only the leader can do that; `leader` is who it is as far as this node knows (0: unknown)."""
+    """The operation requires leadership. `leader` is the last known leader, or 0."""
 
     def __init__(self, leader: NodeId) -> None:
         super().__init__(f"not the leader; the leader is {leader or 'not known'}")
@@ -19,7 +19,7 @@ class NotLeaderError(RaftError):
 
 
 class UncommittedFullError(RaftError):
-    """Too much is proposed and not committed; try again when some of it is."""
+    """The limit on uncommitted bytes is reached. Retry after more entries commit."""
 
 
 class EntryTooBigError(RaftError):
@@ -27,36 +27,36 @@ class EntryTooBigError(RaftError):
 
 
 class TransferInProgressError(RaftError):
-    """Leadership is being handed over: nothing can be proposed for a moment."""
+    """Proposals are rejected during a leadership transfer."""
 
 
 class ChangeInProgressError(RaftError):
-    """One membership change at a time."""
+    """Another membership change is in progress."""
 
 
 class CompactedError(RaftError):
-    """The entry was let go: it is in the snapshot."""
+    """The entry was compacted into the snapshot."""
 
 
 class UnreadableError(CompactedError):
-    """Damage has cost the entry, which is not applied: the member is about to drop it (`RaftNode.drop_entries`)."""
+    """An unapplied entry is corrupt and about to be dropped (`RaftNode.drop_entries`)."""
 
 
 class UnavailableError(RaftError):
-    """The entry is not there (yet)."""
+    """The index is beyond the end of the log."""
 
 
 class InvalidChangeError(RaftError):
-    """A membership change that makes no sense for the group as it is."""
+    """The membership change is invalid for the current configuration."""
 
 
 class NotCaughtUpError(RaftError):
-    """The learner lacks too many entries to be a voter."""
+    """The learner lags too far to be promoted."""
 
 
 class TransferError(RaftError):
-    """Leadership cannot go to that member."""
+    """Leadership cannot be transferred to the requested member."""
 
 
 class DivergedError(RaftError):
-    """The leader's log contradicts what is committed here: one of the two has a wrong past, and nothing may go on."""
+    """Two members' histories conflict, so Raft safety was violated. The node must stop."""

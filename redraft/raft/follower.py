@@ -1,15 +1,14 @@
-"""What a member takes from its leader, and how it finds out that one of them has forgotten something.
+"""Follower side of log replication, including detection of diverged logs.
 
-A follower takes entries if it has the one before them (paper, section 5.3), the commit index, and snapshots. What it
-acknowledges was compared: it says which entry its acknowledgement ends with, of which term, and the leader compares
-that with its own log; a heartbeat says which entry is committed, of which term, and the follower compares. Logs that
-have the same entry in one place are the same up to there.
+A follower accepts entries if it has the preceding one (paper, section 5.3), as well as the commit index and snapshots.
+Both sides verify their logs: an acknowledgement carries the index and term of its last entry, and a heartbeat those of
+the committed entry. Logs that share an entry are identical up to it.
 
-Where a committed entry is not the other's, a member has forgotten what it acknowledged, and the one that can tell stops
-(DivergedError): the leader if it lacks what a follower has committed, so that nothing gives way; the follower if both
-have committed.
+A conflict at a committed entry means that some member lost acknowledged entries. One node then stops with
+DivergedError: the leader if it lacks an entry that a follower committed, so that the entry is not overwritten, or the
+follower if both committed.
 
-What this leaves out: terms and roles. A message comes here when it is of the leader of this member's term.
+Terms and roles are handled in `raft.member`, which passes on only messages from the current term's leader.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ from redraft.raft.messages import (
 
 
 class Following:
-    """One member's log as its leaders fill it."""
+    """Updates a member's log from its leader's messages."""
 
     __slots__ = ("_confs", "_forgetting", "_log", "config", "matched", "snapshot")
 
@@ -47,10 +46,10 @@ class Following:
         self.matched = Index(0)
         """The index up to which this log is known to match that of this term's leader."""
         self.snapshot: SnapshotMeta | None = None
-        """The snapshot that was accepted, until a Ready hands it out."""
+        """An accepted snapshot waiting for the next Ready."""
 
     def on_append(self, message: Append) -> AppendReply:
-        """Entries have come, or the question whether earlier ones did; the answer. Raises DivergedError."""
+        """Handle an Append, which may be an empty probe, and return the reply. Raises DivergedError."""
         log = self._log
         if self._confs.current.is_unknown:
             return structs.replace(self._reply(message, message.prev_index, Term(0)), rejected=True, is_outside=True)
@@ -65,21 +64,21 @@ class Following:
             self._on_matched(last)
             return self._acknowledge(message, last)
         if message.prev_index < log.committed:
-            # These entries were compacted here, so it is the leader that must compare.
+            # These entries were compacted here, so the leader must verify the match.
             return self._acknowledge(message, log.committed)
         hint_index, hint_term = log.possible_match(message.prev_index, message.prev_term)
         reply = self._reply(message, message.prev_index, Term(0))
         return structs.replace(reply, rejected=True, hint_index=hint_index, hint_term=hint_term)
 
     def follow_confs(self, entries: list[Entry]) -> None:
-        """Take over the membership changes among entries that stand in the log."""
+        """Activate the membership changes in `entries`, which are already in the log."""
         for entry in entries:
             if entry.kind is EntryKind.CHANGE:
                 self._confs.append(entry.index, decode_change(entry.data))
 
     def may_commit(self, message: Heartbeat) -> bool:
-        """Take over the commit index. False: this member has acknowledged to the leader what it does not have. Raises
-        DivergedError."""
+        """Advance the commit index from a heartbeat. Return False if this member lacks entries that it acknowledged.
+        Raises DivergedError."""
         log, commit = self._log, message.commit
         if commit <= log.last_index and not (message.commit_term and log.contradicts(commit, message.commit_term)):
             log.committed = Index(max(log.committed, commit))
@@ -89,7 +88,7 @@ class Following:
         return False
 
     def on_snapshot(self, message: InstallSnapshot) -> AppendReply:
-        """The driver has a snapshot for this member; the answer. Raises DivergedError."""
+        """Handle a snapshot that the driver has received and return the reply. Raises DivergedError."""
         log, meta = self._log, message.meta
         if meta.index > log.committed:
             if log.matches(meta.index, meta.term):
@@ -104,18 +103,19 @@ class Following:
         return self._acknowledge(message, log.committed)
 
     def look_whether_whole(self) -> None:
-        """Check whether a forgetful member has caught up. Only durable entries count: others could be lost again."""
+        """Complete amnesia recovery if the log has caught up. Only durable entries count; others could be lost
+        again."""
         index = min(self.matched, self._log.durable)
         if self._forgetting.forgetful and index:
             self._forgetting.on_reached(Position(self._log.known_term(index), index))
 
     def _on_matched(self, index: Index) -> None:
-        """This log was found to match the leader's up to `index`."""
+        """Record that this log matches the leader's up to `index`."""
         self.matched = max(self.matched, index)
         self.look_whether_whole()
 
     def _contradicted(self, message: Append) -> Index | None:
-        """The first index that is committed here and has another entry in the leader's log, as far as it tells."""
+        """Return the first locally committed index that conflicts with `message`, if any."""
         log = self._log
         if message.prev_index > log.committed:
             return None
@@ -129,9 +129,10 @@ class Following:
         return None
 
     def _refuse_past(self, message: Append, index: Index) -> AppendReply:
-        """The leader's log has another entry at `index`, which is committed here: somebody has forgotten what it
-        acknowledged. If the leader has not committed its own entry it is the one that must not go on, and is told so.
-        Raises DivergedError if it has."""
+        """Reject an Append that conflicts with the locally committed entry at `index`; the reply stops the leader.
+
+        Raises DivergedError instead if the leader has committed its own entry too.
+        """
         log = self._log
         if message.commit >= index:
             raise self._diverged(message.sender, message.term, index)
@@ -141,13 +142,13 @@ class Following:
 
     def _diverged(self, leader: NodeId, term: Term, index: Index) -> DivergedError:
         return DivergedError(
-            f"entry {index} is committed on this node, {self.config.id}, with term {self._log.term(index)}, and on"
-            f" node {leader}, which leads term {term}, with another: a member of the group has forgotten what it"
-            " had acknowledged, so there are two pasts; this node stops, and keeps its own"
+            f"logs diverged: entry {index} is committed on this node, {self.config.id}, with term "
+            f"{self._log.term(index)}, and on node {leader}, the leader of term {term}, with a different term; a "
+            "member lost acknowledged entries; stopping to preserve the local log"
         )
 
     def _acknowledge(self, message: Append | InstallSnapshot, index: Index) -> AppendReply:
-        """The answer that everything up to `index` is here."""
+        """Build a reply that acknowledges all entries up to `index`."""
         return self._reply(message, index, self._log.known_term(index))
 
     def _reply(self, message: Append | InstallSnapshot, index: Index, index_term: Term) -> AppendReply:

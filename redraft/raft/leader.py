@@ -1,20 +1,18 @@
-"""What a member does and knows while it leads: it exists for one term's leadership, and ends with it.
+"""Leader state and behavior for a single term.
 
-* Replication (paper, section 5.3): each follower's `Progress` says what to send next; all that was proposed since the
-  last Ready leaves in as few messages as their size allows, without waiting for the leader's own disk.
-* Commitment (sections 5.3, 5.4.2): what a majority has durable, once it includes an entry of this term. Followers are
-  told of no more of it than is handed out to be applied here: else one could show what its leader, asked later, does
-  not. A driver that is about to propose more may have commits told with the next entries (`hold_commit`).
-* Reads (thesis sections 6.4, 6.4.1): every message carries the number of a round, and what a majority's answers to
-  one mean for reads and for the lease is in `raft.rounds`.
-* Hand-over (section 3.10): proposals stop, the successor is caught up, and told to campaign. It wins although its
-  followers have just heard from a leader, so from then on there is no lease. A hand-over that comes to nothing is given
-  up after an election's time; every later message says so, and a member that has answered one takes no part in that
-  hand-over any more, however late its messages come: the rounds from then on give leases again.
+* Replication (paper, section 5.3): each follower's `Progress` determines what to send. Entries proposed since the last
+  Ready go out in as few messages as possible, without waiting for the leader's fsync.
+* Commit (sections 5.3, 5.4.2): entries commit when durable on a majority, up to an entry of the current term. The
+  commit index sent to followers never exceeds what the leader has released for applying; otherwise a follower could
+  expose a write that a later read on the leader misses. `hold_commit` piggybacks it on the next entries.
+* Reads (thesis sections 6.4, 6.4.1): every message carries a heartbeat round. `raft.rounds` derives read indexes and
+  the lease from the replies.
+* Leadership transfer (section 3.10): the leader stops proposals, lets the transferee catch up and sends TimeoutNow.
+  That election overrides the followers' vote promises, so the lease ends. A transfer is aborted after an election
+  timeout. All later messages report the abort, and a member that replied to one ignores delayed messages of that
+  transfer. Later rounds can therefore grant leases again.
 
-The file is long because replication, reads and hand-overs all depend on one state: the progress of each follower.
-
-Invariants (`check`): sizes are kept of exactly the entries proposed and not committed; no match is beyond the log.
+Invariants (`check`): sizes are tracked for exactly the uncommitted proposals; no match index exceeds the log.
 """
 
 from __future__ import annotations
@@ -69,41 +67,41 @@ class Leader:
         self._confs = confs
         self._conf = confs.current
         self._distrusted = distrusted
-        """Members whose answers count for nothing: they have forgotten what they promised (`raft.amnesia`)."""
+        """Amnesiac peers, whose replies do not count toward a quorum (`raft.amnesia`)."""
         self.followers: dict[NodeId, Progress] = {}
         self.out: list[AnyMessage] = []
-        """Messages that may leave at once."""
+        """Messages that can be sent without waiting for an fsync."""
         self.reads: list[ReadState] = []
-        """Reads that may be answered."""
+        """Reads whose read index is confirmed."""
         self.wanting_snapshot: list[NodeId] = []
         self.transferee = NO_NODE
         self._transfer_ticks = 0
         self._handed_over = False
-        """Whether the transferee was told to campaign."""
+        """Whether TimeoutNow was sent to the transferee."""
         self._given_up = 0
-        """Hand-overs that came to nothing after the transferee was told."""
+        """Number of transfers aborted after TimeoutNow was sent."""
         self._sizes: dict[Index, int] = {}
         self._uncommitted_bytes = 0
         self._ticks = 0
         self._quorum_ticks = 0
         self._rounds = Rounds()
         self._waking_round = 0
-        """The round that has ended the last rest. The next rest waits for its answers: followers say that they have
-        woken before they answer, and that would end the rest again."""
+        """The round that last woke the group. Quiescing again waits for its replies, because followers send a wake
+        notice before replying and that notice would wake the group again."""
         self._own_until_ms = -1
-        """Until when this leader's own answer to its newest round counts."""
+        """Expiry of the leader's own contribution to the lease quorum."""
         self._early_reads: list[int] = []
-        """Reads from before this term's first commitment: until then the commit index may be behind."""
+        """Reads waiting for this term's first commit, before which the commit index may be stale."""
         self.first_index = Index(log.last_index + 1)
-        """The index of this term's no-op: once it is applied, so is everything that was ever acknowledged."""
+        """Index of this term's no-op. Once it is applied, so are all writes acknowledged in earlier terms."""
         self._to_send = False
         self._holds_commit = False
         self._follow(confs.current)
         self._append(b"", EntryKind.NOOP)
 
     def reconfigure(self, config: RaftConfig) -> None:
-        """Use other timeouts from now on. Promises that were given hold; but if clocks may drift further apart than was
-        thought, the lease is revoked until the next round is answered."""
+        """Switch to new timeouts. Existing vote promises hold, but a larger drift allowance revokes the lease until the
+        next round is acknowledged."""
         before, self._config = self._config, config
         if config.drift_ms > before.drift_ms:
             self._revoke_leases()
@@ -121,14 +119,16 @@ class Leader:
             self._give_up_transfer()
 
     def may_change(self) -> bool:
-        """Whether no membership change is under way. Before this term's first commitment that is not known, which is
-        what the thesis' published algorithm for single changes got wrong at first."""
+        """Whether a membership change may be proposed: none is pending and this term has committed an entry.
+
+        The second condition fixes a known bug in the thesis's original single-server change algorithm.
+        """
         return self.first_index <= self._log.committed >= self._confs.last_index
 
     def propose_change(self, change: ConfChange) -> Index:
         """Append a membership change. Raises InvalidChangeError, ChangeInProgressError, NotCaughtUpError."""
         if not self.may_change() or (self._conf.outgoing and change.changes):
-            raise ChangeInProgressError("another membership change is under way")
+            raise ChangeInProgressError("another membership change is in progress")
         changed(self._conf, change)
         for member in change.changes:
             progress = self.followers.get(member.node)
@@ -141,10 +141,11 @@ class Leader:
         return index
 
     def _has_nearly_all(self, progress: Progress) -> bool:
-        """Whether a learner is close enough to be promoted: once it votes, every write may have to wait for it.
+        """Whether a learner has caught up enough to be promoted, after which any write may have to wait for it.
 
-        It is not if it lacks entries that are no longer in memory. Nor is it if it has accepted nothing yet: it may not
-        know that it is a member, and would vote for nobody if the leader were lost now."""
+        The entries it lacks must still be in memory. It must also have accepted something: otherwise it may not know
+        that it is a member, and would not vote if the leader failed.
+        """
         log, config = self._log, self._config
         first, last = Index(progress.match + 1), log.last_index
         if first > last:
@@ -160,11 +161,11 @@ class Leader:
         """Append an entry. Raises EntryTooBigError, UncommittedFullError, TransferInProgressError."""
         size = len(data)
         if self.transferee != NO_NODE:
-            raise TransferInProgressError(f"leadership goes to node {self.transferee}")
+            raise TransferInProgressError(f"leadership is being transferred to node {self.transferee}")
         if size > self._config.max_entry_bytes:
-            raise EntryTooBigError(f"an entry of {size} bytes; the limit is {self._config.max_entry_bytes}")
+            raise EntryTooBigError(f"entry of {size} bytes exceeds the limit of {self._config.max_entry_bytes}")
         if self._uncommitted_bytes and self._uncommitted_bytes + size > self._config.max_uncommitted_bytes:
-            raise UncommittedFullError(f"{self._uncommitted_bytes} bytes are proposed and not committed")
+            raise UncommittedFullError(f"too much uncommitted data ({self._uncommitted_bytes} bytes)")
         return self._append(data, kind)
 
     def _append(self, data: bytes, kind: EntryKind) -> Index:
@@ -176,18 +177,18 @@ class Leader:
         return index
 
     def on_persisted(self) -> None:
-        """More of the log is durable here."""
+        """Advance the commit index and any transfer after local entries became durable."""
         self.commit()
         self.on_applied()
 
     def on_applied(self) -> None:
-        """More of the log is applied here."""
+        """Continue a transfer that waits for entries to be applied."""
         if self.transferee != NO_NODE and not self._handed_over:
             self._hand_over()
 
     def commit(self) -> bool:
-        """Commit what a majority has durable, if its last entry is of this term (section 5.4.2); return whether the
-        commit index rose."""
+        """Commit up to the last entry durable on a majority, if it is of this term (section 5.4.2). Return whether the
+        commit index advanced."""
         log = self._log
         index = Index(quorum.reached(self._conf, self._match))
         if index <= log.committed or log.term(index) != self.term:
@@ -207,7 +208,7 @@ class Leader:
         return 0 if member in self._distrusted else self.followers[member].match
 
     def begin_anew(self, member: NodeId) -> None:
-        """Discard a member's progress, which is no longer true, and probe its log again."""
+        """Discard a member's stale progress and probe its log again."""
         if member in self.followers:
             self.followers[member] = Progress(Index(self._log.last_index + 1))
             self._rounds.hold_only_until(quorum.reached(self._conf, self._held_until_ms))
@@ -220,8 +221,8 @@ class Leader:
         return self._to_send or bool(self.out or self.reads or self.wanting_snapshot)
 
     def replicate(self, *, tells_commit: bool = False) -> None:
-        """Send every follower what it lacks, as far as its window goes; with `tells_commit` also that more is committed
-        and handed out to be applied now."""
+        """Send each follower its missing entries, up to the in-flight limit. `tells_commit` also announces a newly
+        advanced commit index."""
         if not self._to_send and not (tells_commit and self.followers):
             return
         self._to_send = False
@@ -229,10 +230,10 @@ class Leader:
         for member, progress in self.followers.items():
             while progress.next <= last_index and not progress.paused(self._config):
                 if progress.in_flight() and progress.next < self._log.held_from:
-                    # Reading a whole window from disk at once would hold up everybody; go on at its next answer.
+                    # Reading a full window from disk would stall the node. Continue on the next reply.
                     break
                 self._send(member, progress)
-            # While entries are on their way, what follows them tells of the commit index soon enough.
+            # With entries in flight, a later message carries the commit index soon enough.
             lacks_commit = progress.match == last_index and progress.commit_sent < self._log.applying
             news = lacks_commit and not self._holds_commit
             asks = progress.state is ProgressState.PROBE and not progress.awaiting
@@ -240,20 +241,20 @@ class Leader:
                 self._send(member, progress, empty=True)
 
     def hold_commit(self) -> None:
-        """Tell of commits with entries and heartbeats only, until `tell_commit`."""
+        """Send the commit index only with entries and heartbeats, until `tell_commit`."""
         self._holds_commit = True
 
     def tell_commit(self) -> None:
-        """Tell at once of what was held, and of later commits."""
+        """Send any deferred commit index and stop deferring."""
         if self._holds_commit:
             self._holds_commit = False
             self._to_send = bool(self.followers)
 
     def _send(self, member: NodeId, progress: Progress, *, empty: bool = False) -> None:
-        """Send what comes next, or, `empty`, only ask whether what was sent has arrived."""
+        """Send the follower its next entries or, with `empty`, a probe."""
         log = self._log
         previous = Index(progress.next - 1)
-        # The disk is read only for a follower that is there, and is known to lack just this.
+        # Read from disk only for a responsive follower whose match index is known.
         empty = empty or (progress.state is ProgressState.PROBE and progress.next < log.held_from)
         try:
             term = log.term(previous)
@@ -275,7 +276,7 @@ class Leader:
             progress.awaiting = True
 
     def heartbeat(self, now_ms: int) -> None:
-        """Begin a round, and tell everybody."""
+        """Start a round and send a heartbeat to every follower."""
         self._rounds.begin(now_ms)
         lease_ms = self._config.promise_ms - self._config.drift_ms
         if now_ms >= 0 and lease_ms > 0:
@@ -291,8 +292,8 @@ class Leader:
         self._count_rounds()
 
     def tick(self, now_ms: int) -> bool:
-        """A tick has passed. False: no majority was heard of for an election's time, so this leadership is over
-        (check-quorum, thesis section 6.2)."""
+        """Advance one tick. Return False if the leader must step down because no majority was active for an election
+        timeout (CheckQuorum, thesis section 6.2)."""
         self._ticks += 1
         self._quorum_ticks += 1
         if self.transferee != NO_NODE:
@@ -313,26 +314,26 @@ class Leader:
         return True
 
     def skip_ticks(self, ticks: int) -> None:
-        """Count ticks in which nothing was due, and for which `tick` was not called."""
+        """Account for idle ticks for which `tick` was not called."""
         self._ticks += ticks
         self._quorum_ticks += ticks
 
     def ticks_to_due(self) -> int:
-        """In how many ticks `tick` must be called next, if nothing happens before."""
+        """Return the ticks until `tick` must next be called, assuming no other input."""
         if not self.is_idle():
             return 1
         config = self._config
         if not self.followers:
             return max(1, config.election_ticks - self._ticks)
-        # Settings may differ between members: what the least patient one has told counts.
+        # Members may have different settings, so use the strictest reported.
         told = [each for each in self.followers.values() if each.promise_ms != NOT_TOLD]
         promise_ms = min([config.promise_ms, *[each.promise_ms for each in told]])
         drift_ms = max([config.drift_ms, *[each.drift_ms for each in told]])
         return max(1, config.idle_heartbeat_ticks(promise_ms, drift_ms) - self._ticks)
 
     def may_rest(self, absent: Collection[NodeId] = ()) -> bool:
-        """Whether the group is idle, and all members were heard of lately. The `absent` ones are not waited for, as
-        long as the others are a majority."""
+        """Whether the group can quiesce: it is idle and all members were recently active. `absent` members are ignored
+        if the others form a majority."""
         are_heard = all(
             member in absent or (each.active and each.round >= self._waking_round)
             for member, each in self.followers.items()
@@ -340,13 +341,13 @@ class Leader:
         return are_heard and self.is_idle(absent) and self.can_do_without(absent)
 
     def can_do_without(self, absent: Collection[NodeId]) -> bool:
-        """Whether the members that count are a majority without some."""
+        """Whether a majority remains without the `absent` and amnesiac members."""
         if not absent:
             return True
         return bool(quorum.reached(self._conf, lambda member: member not in absent and member not in self._distrusted))
 
     def is_idle(self, absent: Collection[NodeId] = ()) -> bool:
-        """Whether all members but the `absent` have all of the log, know that it is committed, and wait for nothing."""
+        """Whether nothing is pending and all members except `absent` have the full log and commit index."""
         last = self._log.last_index
         return (
             self.transferee == NO_NODE
@@ -362,41 +363,44 @@ class Leader:
         )
 
     def rest(self) -> None:
-        """Tell all followers that heartbeats stop for now. A follower that rests does not answer."""
+        """Tell followers that the group is quiescing. A follower that quiesces does not reply."""
         self.heartbeat(-1)
         self.out = [structs.replace(each, rests=True) if type(each) is Heartbeat else each for each in self.out]
 
     def is_late(self, message: HeartbeatReply) -> bool:
-        """Whether it answers an earlier round than the newest one."""
+        """Whether `message` replies to a round older than the latest."""
         return 0 < message.round < self._rounds.newest
 
     def wake(self, now_ms: int) -> None:
-        """End the rest: a majority has one election timeout from now on to answer."""
+        """Leave quiescence. A majority then has one election timeout to reply."""
         self._ticks = self._quorum_ticks = 0
         self.heartbeat(now_ms)
         self._waking_round = self._rounds.newest
 
     def is_waking(self) -> bool:
-        """Whether a majority has yet to answer the round that has ended the last rest."""
+        """Whether a majority has yet to acknowledge the round that woke the group."""
         return quorum.reached(self._conf, self._answered_round) < self._waking_round
 
     def hear_pulse(self, member: NodeId) -> None:
-        """A follower's pulse has come: it counts for the check of the quorum, but as no answer to any round."""
+        """Record a follower's keepalive. It counts for CheckQuorum but acknowledges no round."""
         if member in self.followers:
             self.followers[member].active = True
 
     def _is_active(self, member: NodeId) -> int:
-        """Whether a member counts for the check of the quorum. A forgetful one does while it lacks this term's first
-        entry: a leader that needs it for a majority must stay until it has caught up, however long a snapshot takes."""
+        """Whether a member counts for CheckQuorum.
+
+        An amnesiac member counts while it lacks this term's first entry. A leader that needs it for a majority must
+        keep leading until it catches up, however long a snapshot takes.
+        """
         if member == self._config.id:
             return 1
         progress = self.followers[member]
         return int(progress.active and (member not in self._distrusted or progress.match < self.first_index))
 
-    # Answers.
+    # Replies.
 
     def on_append_reply(self, message: AppendReply) -> None:
-        """A follower has taken entries, or refused them."""
+        """Handle a follower's acknowledgement or rejection of entries."""
         progress = self._on_reply(message)
         if progress is None:
             return
@@ -407,7 +411,7 @@ class Leader:
                     self.wanting_snapshot.append(message.sender)
                 return
             if progress.snapshot is not None and progress.snapshot.index == message.index:
-                # The follower has lost this snapshot: one from an earlier leader took its place there.
+                # The follower lost this snapshot: one from an earlier leader replaced it.
                 progress.wait_for_snapshot()
                 self.wanting_snapshot.append(message.sender)
                 return
@@ -430,37 +434,42 @@ class Leader:
             self._to_send = True
 
     def _compare(self, progress: Progress, message: AppendReply) -> bool:
-        """Whether a follower's log is as this one up to the entry that it acknowledges. Raises DivergedError."""
+        """Whether the follower's log matches this one up to the acknowledged entry. Raises DivergedError."""
         index, term = message.index, message.index_term
         if not term and index <= self._log.last_index:
-            return True  # an older version, which does not tell
+            return True  # older versions do not report the term
         self._check_has(message.sender, index, term)
         sent = progress.snapshot
         if self._log.known_term(index) == term or (sent is not None and (sent.index, sent.term) == (index, term)):
             return True
         has_more = sent is not None and index > sent.index
         if index < self._log.first_index and (has_more or progress.state is not ProgressState.SNAPSHOT):
-            # What it needs next is gone, and the entry before that as well; a snapshot that it was told of is too old.
+            # The next entry and its predecessor are compacted, and any snapshot already sent is too old.
             progress.wait_for_snapshot()
             self.wanting_snapshot.append(message.sender)
         return False
 
     def _check_has(self, follower: NodeId, index: Index, term: Term) -> None:
-        """A follower has an entry of which it says that it is in the leader's log, or committed. Raises DivergedError
-        where this log should have it and does not. (Where another one is committed here the follower finds that out,
-        and stops.)"""
+        """Raise DivergedError if this log lacks an entry that a follower acknowledged or committed.
+
+        If a conflicting entry is committed here, the follower detects that and stops instead.
+        """
         log = self._log
         if index <= log.committed or not (index > log.last_index or log.contradicts(index, term)):
             return
-        here = f"ends at entry {log.last_index}" if index > log.last_index else f"has one of term {log.term(index)}"
+        here = (
+            f"ends at entry {log.last_index}"
+            if index > log.last_index
+            else (f"has term {log.term(index)} at that index")
+        )
         raise DivergedError(
-            f"node {follower} has entry {index} of term {term}, and the log of this node, {self._config.id}, which"
-            f" leads term {self.term}, {here}: a member of the group has forgotten what it had acknowledged; this"
-            " node stops, so that nothing of it gives way"
+            f"logs diverged: node {follower} has entry {index} of term {term}, but the log of this node, "
+            f"{self._config.id}, the leader of term {self.term}, {here}; a member lost acknowledged entries; "
+            "stopping to avoid overwriting them"
         )
 
     def on_heartbeat_reply(self, message: HeartbeatReply) -> None:
-        """A follower is there; if it lacks entries that were sent long ago, they may have been lost."""
+        """Handle a heartbeat reply, and probe a lagging follower in case messages were lost."""
         sender = message.sender
         progress = self._on_reply(message)
         if progress is None:
@@ -471,13 +480,13 @@ class Leader:
                 # If the entries were lost, the follower refuses an empty Append that follows them.
                 self._send(sender, progress, empty=True)
         elif progress.state is ProgressState.PROBE:
-            # The entries that it was sent may be large, and still on their way: probe without sending them again.
+            # Large entries may still be in flight, so probe without resending them.
             self._send(sender, progress, empty=True)
         elif progress.snapshot is not None:
             # The follower has not acknowledged the snapshot. If it has installed it, it acknowledges it again.
             self.send_snapshot(sender, progress.snapshot)
         elif progress.state is ProgressState.SNAPSHOT:
-            # It was asked for already; but the driver may just have brought one that an earlier leadership wanted.
+            # Request it again: the snapshot the driver just delivered may have been for an earlier term.
             self.wanting_snapshot.append(sender)
 
     def _on_reply(self, message: AppendReply | HeartbeatReply) -> Progress | None:
@@ -494,10 +503,11 @@ class Leader:
         return progress
 
     def _lease_ms(self, message: AppendReply | HeartbeatReply) -> int:
-        """How long a follower's answer supports the lease, from the start of its round: the shorter of its promise and
-        the leader's, less the larger of their allowances for clock drift.
+        """Return how long a reply supports the lease, from the start of its round.
 
-        An older version that reports neither is assumed to have the leader's settings."""
+        This is the shorter of the follower's and the leader's vote promises, minus the larger drift allowance. Older
+        versions report neither and are assumed to use the leader's settings.
+        """
         promise_ms, drift_ms = self._config.promise_ms, self._config.drift_ms
         if message.promise_ms != NOT_TOLD:
             promise_ms, drift_ms = min(promise_ms, message.promise_ms), max(drift_ms, message.drift_ms)
@@ -506,7 +516,7 @@ class Leader:
     # Reads.
 
     def read_index(self, contexts: Iterable[int], now_ms: int) -> None:
-        """Find the index that these reads must wait for; they appear in `reads` with it, now or later."""
+        """Request a read index for each context. Results appear in `reads` once confirmed."""
         if self._log.committed < self.first_index:
             self._early_reads += contexts
         elif self.has_lease(now_ms):
@@ -516,22 +526,24 @@ class Leader:
 
     @property
     def lease_until_ms(self) -> int:
-        """Until when nobody else can lead; -1 without a lease."""
+        """Lease expiry in monotonic ms; -1 without a lease."""
         return -1 if self._handed_over or self._log.committed < self.first_index else self._rounds.lease_until_ms
 
     def has_lease(self, now_ms: int) -> bool:
-        """Whether nobody else can lead at `now_ms`, and everything that was acknowledged is committed here."""
+        """Whether no other leader can exist at `now_ms` and the commit index covers all acknowledged writes."""
         return now_ms < self.lease_until_ms
 
     def was_answered_lately(self, now_ms: int) -> bool:
-        """Whether a majority has answered a round that began less than an election timeout ago. That is no promise, so
-        no read may rely on it; but it holds also where the settings allow no lease."""
+        """Whether a majority acknowledged a round started within the last election timeout.
+
+        This works even when the settings allow no lease, but guarantees nothing, so reads must not rely on it.
+        """
         began_ms = self._rounds.began_ms(quorum.reached(self._conf, self._answered_round))
         return began_ms >= 0 and now_ms < began_ms + self._config.election_ticks * self._config.tick_ms
 
     def _begin_round_for(self, contexts: Iterable[int], now_ms: int = -1) -> None:
         self._rounds.wait_for_next(contexts, self._log.committed)
-        # A round whose beginning is not known gives no lease.
+        # A round with an unknown start time grants no lease.
         self.heartbeat(now_ms)
 
     def _count_rounds(self) -> None:
@@ -550,23 +562,23 @@ class Leader:
 
     @property
     def uncommitted_bytes(self) -> int:
-        """What is proposed and not committed."""
+        """Total size of the uncommitted proposals."""
         return self._uncommitted_bytes
 
-    # Hand-over and snapshots.
+    # Leadership transfer and snapshots.
 
     def transfer(self, to: NodeId) -> None:
-        """Hand leadership over, within an election's time or not at all. Raises TransferError.
+        """Start a leadership transfer, which is aborted after one election timeout. Raises TransferError.
 
-        It goes when the successor has everything, and, for half of that time, not before this member has all of it
-        durable, committed and applied as well: then whoever proposed something here is answered here.
+        TimeoutNow is sent once the transferee has the full log. For the first half of the timeout the leader also waits
+        until it has persisted and applied its log, so that pending proposals get their replies.
         """
         if to not in self.followers or not self._conf.is_voter(to):
-            raise TransferError(f"node {to} is no other voter of the group")
+            raise TransferError(f"node {to} is already the leader or is not a voter")
         if to in self._distrusted:
-            raise TransferError(f"node {to} has forgotten what it acknowledged, and has not caught up yet")
+            raise TransferError(f"node {to} lost acknowledged entries and has not caught up yet")
         if self.transferee != NO_NODE:
-            raise TransferError(f"leadership is on its way to node {self.transferee}")
+            raise TransferError(f"leadership is already being transferred to node {self.transferee}")
         self.transferee = to
         self._transfer_ticks = 0
         self._hand_over()
@@ -598,14 +610,14 @@ class Leader:
             progress.held_until_ms = -1
 
     def send_snapshot(self, to: NodeId, meta: SnapshotMeta) -> None:
-        """The driver has brought a snapshot to a follower; tell it to install it."""
+        """Tell a follower to install the snapshot that the driver has delivered to it."""
         progress = self.followers.get(to)
         if progress is not None and progress.state is ProgressState.SNAPSHOT:
             progress.snapshot = meta
             self.out.append(InstallSnapshot(self._config.id, to, self.term, meta, self._rounds.newest, self._given_up))
 
     def on_lost(self, member: NodeId) -> None:
-        """What was sent to a follower may not arrive: its connection broke, or its snapshot failed."""
+        """Probe a follower again after its connection broke or its snapshot transfer failed."""
         progress = self.followers.get(member)
         if progress is not None:
             progress.probe()

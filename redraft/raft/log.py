@@ -1,4 +1,4 @@
-"""The log as a group member sees it: what is on disk, and the entries that are not yet.
+"""A member's Raft log: the stored entries followed by the unstable (not yet persisted) ones.
 
 Invariants: `applying` ≤ `committed` ≤ `last_index`; `stable` ≤ `last_index`; entries after `stable` are in memory.
 """
@@ -14,61 +14,63 @@ from redraft.raft.messages import ConfState, Entry, HardState, Position, Snapsho
 
 
 class Gap(NamedTuple):
-    """The entries that damage has cost a durable log. Some between the first and the last may be whole."""
+    """A range of stored entries affected by corruption. Some entries inside it may be intact."""
 
     first: Index
     """The first entry that cannot be read."""
     last: Index
     """The last entry that cannot be read."""
     next_term: Term = Term(0)
-    """The term of the entry behind it; 0 where there is none."""
+    """Term of the entry after the gap; 0 if there is none."""
 
 
 class Repair(Protocol):
-    """Whom a store of durable logs tells that it is damaged; the node floor implements it."""
+    """Callbacks through which a log store reports corruption to the node layer."""
 
     def on_damaged(self, reason: str, gaps: Mapping[GroupId, Gap]) -> Mapping[GroupId, Position]:
-        """The store goes on with a copy that has `gaps`, and that a restart would not find. Return for each log the
-        entry after which it shall begin; the rest of the gaps is unreadable until it is dropped."""
+        """The store switched to a temporary copy with `gaps`, which a restart would not use.
+
+        Return the position to compact each log to. The remaining gaps are unreadable until they are dropped.
+        """
 
     def on_replaced(self) -> None:
-        """The copy has no gap any more, and has taken the place of the damaged store."""
+        """The copy has no gaps left and has replaced the corrupt store."""
 
 
 class LogStorage(Protocol):
-    """A group's durable log; the storage floor implements it."""
+    """A group's durable log, implemented by the storage layer."""
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """What was persisted last."""
+        """Return the persisted hard state and the log's initial configuration."""
 
     def first_index(self) -> Index:
-        """The first entry that is still there (or would be)."""
+        """First index after the compacted prefix, even if the log is empty."""
 
     def last_index(self) -> Index:
-        """The last entry, or the start's index."""
+        """Return the last entry's index, or the compaction index if the log is empty."""
 
     def held_from(self) -> Index:
-        """Entries from here on are in memory: `entries` does not read the disk for them."""
+        """Return the first cached index. `entries` reads the disk only for earlier ones."""
 
     def term(self, index: Index) -> Term:
-        """An entry's term; that of an unapplied entry survives damage. Raises CompactedError, UnavailableError."""
+        """Return an entry's term, even for a corrupt unapplied entry. Raises CompactedError, UnavailableError."""
 
     def entries(self, low: Index, high: Index, max_bytes: int) -> list[Entry]:
         """Entries [low, high), at least one, about `max_bytes` at most. Raises CompactedError, UnreadableError."""
 
 
 class Log:
-    """One member's view of the log, durable or not."""
+    """Combined view of the stored and unstable entries."""
 
     def __init__(self, storage: LogStorage, committed: Index, applied: Index) -> None:
         self._storage = storage
         self.stable = storage.last_index()
-        """Everything up to here is durable."""
+        """Index of the last persisted entry."""
         self.committed = Index(max(committed, applied, storage.first_index() - 1))
         self.applying = Index(max(applied, storage.first_index() - 1))
-        """Everything up to here was handed out to be applied."""
+        """Index of the last entry released for applying."""
         self.epoch = 0
-        """Raised whenever entries are replaced: what was handed out before may be overwritten by what comes after."""
+        """Incremented whenever entries are replaced, to recognize the completion of an outdated write."""
         self._unstable: list[Entry] = []
         self._handed_out = self.stable
         self._restored: SnapshotMeta | None = None
@@ -76,7 +78,7 @@ class Log:
 
     @property
     def last_index(self) -> Index:
-        """The last entry, durable or not."""
+        """Index of the last entry, persisted or not."""
         return self._unstable[-1].index if self._unstable else self.stable
 
     @property
@@ -86,19 +88,19 @@ class Log:
 
     @property
     def durable(self) -> Index:
-        """Everything up to here would be there after a crash; 0 while a snapshot is being installed."""
+        """Last index that would survive a crash; 0 while a snapshot is being installed."""
         return self.stable if self._restored is None else Index(0)
 
     @property
     def first_index(self) -> Index:
-        """The first entry that is still there (or would be)."""
+        """First index after the compacted prefix, even if the log is empty."""
         return Index(self._restored.index + 1) if self._restored else self._storage.first_index()
 
     def term(self, index: Index) -> Term:
         """An entry's term. Raises CompactedError, UnavailableError."""
         if self._unstable and index >= self._unstable[0].index:
             if index > self._unstable[-1].index:
-                raise UnavailableError(f"entry {index} is not there")
+                raise UnavailableError(f"entry {index} is beyond the end of the log")
             return self._unstable[index - self._unstable[0].index].term
         if self._restored is not None:
             if index == self._restored.index:
@@ -106,34 +108,34 @@ class Log:
             if index < self._restored.index:
                 raise CompactedError(f"entry {index} is in the snapshot")
         if index > self.stable:
-            raise UnavailableError(f"entry {index} is not there")
+            raise UnavailableError(f"entry {index} is beyond the end of the log")
         return self._storage.term(index)
 
     def matches(self, index: Index, term: Term) -> bool:
-        """Whether the entry at `index` is here, and of `term`."""
+        """Whether the entry at `index` exists and has `term`."""
         try:
             return self.term(index) == term
         except (CompactedError, UnavailableError):
             return False
 
     def contradicts(self, index: Index, term: Term) -> bool:
-        """Whether the entry at `index` is here, and of another term than `term`."""
+        """Whether the entry at `index` exists and has a different term."""
         return self.known_term(index) not in (term, 0)
 
     def known_term(self, index: Index) -> Term:
-        """An entry's term; 0 where the entry was let go or is not there."""
+        """Return an entry's term, or 0 if it is compacted or missing."""
         try:
             return self.term(index)
         except (CompactedError, UnavailableError):
             return Term(0)
 
     def is_up_to_date(self, last_index: Index, last_term: Term) -> bool:
-        """Whether a log that ends like that is at least as up to date as this one (paper, section 5.4.1)."""
+        """Whether a log with this last entry is at least as up to date as the local one (paper, section 5.4.1)."""
         return (last_term, last_index) >= (self.last_term, self.last_index)
 
     @property
     def held_from(self) -> Index:
-        """Entries from here on are in memory."""
+        """Index of the first entry cached in memory."""
         return self._storage.held_from()
 
     def entries(self, low: Index, max_bytes: int) -> list[Entry]:
@@ -152,21 +154,22 @@ class Log:
             found.append(entry)
         return found
 
-    # Growing.
+    # Appending and truncating.
 
     def append(self, entry: Entry) -> None:
-        """Add an entry of this member's own term at the end."""
+        """Append an entry proposed by this member as leader."""
         assert entry.index == self.last_index + 1
         self._unstable.append(entry)
 
     def try_append(self, prev_index: Index, prev_term: Term, entries: list[Entry]) -> Index | None:
-        """Take a leader's entries if the one before them is here; entries of another past give way (paper, section
-        5.3). The first index that is new, or None if the entry before them is not here, or was let go and none of
-        the others can be compared with what is here. Raises DivergedError if a committed entry would have to give
-        way."""
+        """Append a leader's entries, truncating conflicting ones (paper, section 5.3), and return the first new index.
+
+        Return None if the preceding entry does not match, or is compacted and no other entry can be compared. Raises
+        DivergedError if a committed entry conflicts.
+        """
         let_go = self.first_index - 1 - prev_index
         if 0 < let_go <= len(entries):
-            # What was let go cannot be compared; the entry that it ends with can, and vouches for it.
+            # Only the last compacted entry can be compared, but a match there implies that the prefix matches.
             prev_index, prev_term = entries[let_go - 1].index, entries[let_go - 1].term
             entries = entries[let_go:]
         if not self.matches(prev_index, prev_term):
@@ -176,30 +179,33 @@ class Log:
                 continue
             if entry.index <= self.last_index:
                 if entry.index <= self.committed:
-                    raise DivergedError(f"entry {entry.index} is committed here and another in the leader's log")
+                    raise DivergedError(f"committed entry {entry.index} conflicts with the leader's log")
                 self._truncate(entry.index)
             self._unstable += entries[place:]
             return entry.index
         return Index(prev_index + len(entries) + 1)
 
     def _truncate(self, index: Index) -> None:
-        """Let go of the entries from `index` on."""
+        """Discard the entries from `index` on."""
         self._unstable = [entry for entry in self._unstable if entry.index < index]
         self.stable = Index(min(self.stable, index - 1))
         self._handed_out = Index(min(self._handed_out, index - 1))
         self.epoch += 1
 
     def drop_entries(self, first: Index) -> Index:
-        """Let go of the entries from `first` on, committed or not, and of all that are not durable; but of none that
-        was handed out to be applied. Return the first one that goes."""
+        """Discard all unstable entries and those from `first` on, even if committed, except those already released for
+        applying. Return the first discarded index."""
         first = Index(max(min(first, self.stable + 1), self.applying + 1))
         self._truncate(first)
         self.committed = Index(min(self.committed, first - 1))
         return first
 
     def possible_match(self, index: Index, term: Term) -> tuple[Index, Term]:
-        """The last entry up to `index` whose term is `term` at most, and its term: no later one can match in a log
-        whose entry at `index` has `term`. It takes a conflict back by whole terms (paper, end of section 5.3)."""
+        """Return the index and term of the last entry up to `index` whose term is at most `term`.
+
+        No later entry can match a log that has `term` at `index`, so conflict resolution skips whole terms (paper, end
+        of section 5.3).
+        """
         index = Index(min(index, self.last_index))
         while index >= self.first_index:
             own = self.term(index)
@@ -209,7 +215,7 @@ class Log:
         return Index(self.first_index - 1), self.term(Index(self.first_index - 1))
 
     def restore(self, meta: SnapshotMeta) -> None:
-        """A snapshot takes the place of everything."""
+        """Replace the whole log with a snapshot."""
         self._unstable.clear()
         self._restored = meta
         self.epoch += 1
@@ -218,7 +224,7 @@ class Log:
     # Output.
 
     def take_unstable(self) -> list[Entry]:
-        """The entries to be made durable that were not handed out yet."""
+        """Return the unstable entries not yet included in a Ready."""
         if not self._unstable or self._handed_out >= self._unstable[-1].index:
             return []
         fresh = [entry for entry in self._unstable if entry.index > self._handed_out]
@@ -226,20 +232,20 @@ class Log:
         return fresh
 
     def stable_to(self, index: Index, epoch: int | None = None) -> None:
-        """Entries up to `index` are durable. This is ignored if any entry was replaced since they were handed out in
-        `epoch`: the new entries are handed out later, and become durable after them."""
+        """Mark entries up to `index` as persisted. Ignored if entries were replaced since `epoch`, because the
+        replacements are persisted by a later Ready."""
         if epoch is not None and epoch != self.epoch:
             return
         self._unstable = [entry for entry in self._unstable if entry.index > index]
         self.stable = Index(max(self.stable, index))
 
     def on_storage_restored(self, meta: SnapshotMeta) -> None:
-        """The storage begins with the snapshot now."""
+        """Record that storage has installed the snapshot."""
         if self._restored is not None and self._restored.index == meta.index:
             self._restored = None
 
     def take_committed(self, max_bytes: int) -> list[Entry]:
-        """The committed and durable entries that were not handed out yet."""
+        """Release the next committed and persisted entries for applying."""
         end = min(self.committed, self.stable)
         if end <= self.applying or self._restored is not None:
             return []

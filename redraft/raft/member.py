@@ -1,36 +1,31 @@
-"""One member of a Raft group: `step`, `propose`, `tick`, `ready`, `advance`; no IO, no clock, no thread.
+"""A Raft member as a state machine without I/O: `step`, `propose`, `tick`, `ready`, `advance`.
 
-Theory: Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (the paper), and Ongaro's thesis.
-The split between this core and its driver is etcd's: the core only says in a `Ready` what must be made durable, sent
-and applied; the driver does it and says so with `advance`. This file has the terms, the roles and the elections;
-`leader.py` has what a leader does, `following.py` what a follower takes from it, and `promise.py` what a follower has
-promised.
+Section numbers refer to Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (the paper), and to
+Ongaro's thesis. As in etcd, the core returns a `Ready` listing what to persist, send and apply; the driver does that
+and calls `advance`. This module handles terms, roles and elections. Replication is in `leader.py` and `follower.py`,
+and the vote promise behind leases in `promise.py`.
 
-1. `campaign`: a majority is asked whether it would vote (pre-vote, thesis section 9.6); only then the term is raised
-   and the vote cast for oneself. Both must be durable before anybody counts or hears of them (paper, figure 2);
-2. a member that hears a leader, or has started less than an election's time ago, votes for nobody (thesis section
-   6.4.1 and 4.2.3): so a leader's lease holds, and a removed or cut-off member disturbs nobody;
-3. a new leader appends a no-op, since an entry of an earlier term is committed only by one of its own (section 5.4.2);
-4. `propose` appends; `ready` hands the entries out to be sent and to be made durable, both at once; `advance` counts
-   the leader's own acknowledgement; what a majority has durable is committed, and handed out to be applied, once.
+1. `campaign` wins a pre-vote (thesis section 9.6) before it increments the term and votes for itself. Term and vote
+   must be durable before they are counted or sent (paper, figure 2).
+2. A member refuses votes for an election timeout after hearing from a leader or starting (thesis sections 6.4.1 and
+   4.2.3). This protects the lease and keeps removed or partitioned members from disrupting the group.
+3. A new leader appends a no-op, because entries of earlier terms commit only through one of its own (section 5.4.2).
+4. `propose` appends. `ready` returns entries to send and persist in parallel. `advance` counts the leader's own
+   acknowledgement. Entries durable on a majority are committed and returned once for applying.
 
-Time. `tick` counts; a driver that was paused must not make up for ticks that it missed, or members would stop
-believing in a leader whose messages wait to be read. Ticks in which nothing is due may be counted together, before the
-next message is handed in (`skip_ticks`). Leases go by monotonic milliseconds, which are handed in with each
-question about a lease: the driver looks at its clock *after* it has read the requests in question, never before.
+A driver must not replay ticks missed during a stall, or followers would time out a leader whose messages are merely
+unread. Idle ticks may be counted in bulk before the next message (`skip_ticks`). Lease checks take monotonic
+milliseconds, and the driver must read its clock *after* reading the requests concerned.
 
-Invariants (`check`): the commit index never goes back, unless damage has cost entries (`drop_entries`); only durable
-entries are applied, once and in order; a term's vote is durable before it counts.
+An idle leader may quiesce the group (`rest`). Followers with the full log then stop replying and need no ticks. This
+does not affect safety: a quiesced leader has no lease and confirms its leadership on the next request, and a quiesced
+follower votes normally. The driver calls `wake` before passing any input, when the leader's node goes silent, and when
+a member that was absent at quiescence returns.
 
-Resting. A leader with nothing to say may tell its group so, instead of a heartbeat (`rest`). A follower that has the
-leader's whole log then rests as well: it does not answer, and no tick is needed. That saves work and decides nothing: a
-leader at rest has no lease and finds out whether it still leads when it is asked for something, and a follower at rest
-votes as any other. The driver wakes a member (`wake`) before it hands anything to it, and when the leader's node is not
-heard any more. A leader may rest without members that are absent; the driver wakes it when they are back.
+Followers reject proposals and reads; the driver forwards them to the leader.
 
-What this leaves out: proposals and reads on followers are refused; the driver asks the leader.
-
-The file is long because term, vote, role and leader are one state: what a message does to one depends on the others.
+Invariants (`check`): the commit index decreases only when corrupt entries are dropped (`drop_entries`); only durable
+entries are applied, once and in order; a vote is durable before it counts.
 """
 
 from __future__ import annotations
@@ -71,17 +66,20 @@ from redraft.raft.ready import Ready
 from redraft.raft.status import Role, Status
 
 FIRST_TICKS, OTHERS_TICKS = 2, 4
-"""A known successor stands for election `FIRST_TICKS` after the promises to a lost leader have run out; the others
-wait `OTHERS_TICKS` longer than they would without a successor."""
+"""The designated successor campaigns `FIRST_TICKS` after the vote promises to a failed leader expire. The other members
+add `OTHERS_TICKS` to their usual timeout."""
 _NEVER = 1 << 30
-"""More ticks than any node waits for."""
+"""A tick count that exceeds every timeout."""
 _SCAN_BYTES = 1 << 20
-"""How much of the log is held at once when a start looks for membership changes."""
+"""Chunk size for the startup scan of the log for membership changes."""
 
 
 class RaftNode:
-    """A member of one group. `applied` is the last index whose effect the state machine has already, and `conf` the
-    configuration as of it (empty: the one that the log begins with; if that is empty too, this member alone)."""
+    """A member of one Raft group.
+
+    `applied` is the state machine's applied index and `conf` the configuration at that index. An empty `conf` defaults
+    to the log's initial configuration, or else to this member alone.
+    """
 
     def __init__(
         self,
@@ -99,20 +97,19 @@ class RaftNode:
         self._itself = (config.id,)
         alone = ConfState(voters=(config.id,))
         self.first_conf = first_conf if first_conf.members() or first_conf.is_unknown else alone
-        """The configuration that the log began with when this member was made: before any change in it, unless a
-        snapshot took the place of its beginning."""
+        """The log's initial configuration at construction: the bootstrap one, or that of an installed snapshot."""
         self._random = random or Random(config.id)
         self.term = hard_state.term
         self._vote = hard_state.vote
         self.role = Role.FOLLOWER
         self.leader_id = NO_NODE
         self.leader: Leader | None = None
-        """What a leader does, while this member is one."""
+        """Leader state; None in any other role."""
         self.hesitates = False
-        """Whether this member stands for election only when all others have had the time to."""
+        """Whether this member delays its campaign to let all others go first."""
         self.successor = NO_NODE
-        """The member that campaigns first when the leader is lost, which each member works out for itself; NO_NODE if
-        chance decides."""
+        """The member that campaigns first if the leader fails, computed locally by each member. With NO_NODE the
+        randomized timeouts decide."""
         self._log = Log(storage, hard_state.commit, applied)
         self._confs = Configurations(applied, conf if conf.members() or conf.is_unknown else alone)
         self._forgetting = Forgetting()
@@ -127,69 +124,69 @@ class RaftNode:
         self._promise = Promise(hard_state.promise_ms, ticks)
         self._votes: dict[NodeId, bool] = {}
         self._put_off: Vote | None = None
-        """The last request for a vote that was ignored for the leader's sake since this member woke."""
+        """The last vote request ignored in favor of the current leader since this member woke."""
         self._messages: list[AnyMessage] = []
         self.had = Position()
-        """The end of the log that this member had when it was taken out of the group. Members that have not heard of
-        the removal still count on that log; so may this one when it is back, by an old snapshot's configuration."""
+        """This member's last log position when it was removed from the group. Peers unaware of the removal still rely
+        on that log, as may this member if it rejoins with an old snapshot's configuration."""
         self.is_told_out = False
-        """Whether a leader has said that this is no member, and none has sent it anything since."""
+        """Whether a leader reported this node as a non-member and none has replicated to it since."""
         self.rests = False
-        """Whether no tick is needed until something happens."""
+        """Whether this member is quiesced and needs no ticks."""
         self.on_asked: Callable[[], None] = lambda: None
-        """Called when something is asked of a leader that rests: it is to be woken."""
+        """Called when a quiesced leader gets a request, so that the driver wakes it."""
         self._draw_timeout()
 
     def _read_confs(self) -> None:
-        """Find the membership changes in the log behind what is applied."""
+        """Load the membership changes from the unapplied entries."""
         index = Index(self._log.applying + 1)
         while index <= self._log.last_index:
             entries = self._log.entries(index, _SCAN_BYTES)
             self._following.follow_confs(entries)
             index = Index(entries[-1].index + 1)
 
-    # Looking in.
+    # Inspection.
 
     @property
     def conf(self) -> ConfState:
-        """The configuration that counts: of the last entry in the log that makes one."""
+        """The active configuration: the latest in the log, committed or not."""
         return self._confs.current
 
     @property
     def applied_conf(self) -> ConfState:
-        """The configuration as of what is applied."""
+        """The configuration at the applied index."""
         return self._confs.applied_to(self._applied)
 
     @property
     def commit_index(self) -> Index:
-        """Everything up to here is on a majority's disks."""
+        """Highest index known to be committed."""
         return self._log.committed
 
     @property
     def first_index(self) -> Index:
-        """The first entry that is still in the log, or would be."""
+        """First index after the compacted prefix, even if the log is empty."""
         return self._log.first_index
 
     @property
     def last_index(self) -> Index:
-        """The last entry of the log, durable or not."""
+        """Index of the last entry, persisted or not."""
         return self._log.last_index
 
     def committed(self, first: Index, max_bytes: int) -> list[Entry]:
-        """Committed entries from one on: about `max_bytes`, but at least one if there is any. Raises CompactedError."""
+        """Return about `max_bytes` of committed entries from `first`, at least one if any. Raises CompactedError."""
         end = Index(self._log.committed + 1)
         try:
             return [each for each in self._log.entries(first, max_bytes) if each.index < end] if first < end else []
         except UnreadableError:
-            return []  # a leader will send the damaged entry again
+            return []  # a leader will resend the corrupt entry
 
     def committed_before(self, first: Index) -> Position:
-        """The last committed entry before one; the term is 0 where it was let go."""
+        """Return the last committed position before `first`. Its term is 0 if the entry is compacted."""
         last = Index(min(first - 1, self._log.committed))
         return Position(self._log.known_term(last), last)
 
     def promised(self) -> Position:
-        """What others may hold this member to: its durable term, and what it has acknowledged to that term's leader."""
+        """Return this member's watermark: its durable term and the last index acknowledged in that term."""
         if self._persisted.term != self.term:
             return Position(self._persisted.term)
         matched = self._log.last_index if self.leader is not None else self._following.matched
@@ -200,8 +197,10 @@ class RaftNode:
         return Position(self._log.known_term(self._log.stable), self._log.stable)
 
     def has_live_leader(self) -> bool:
-        """Whether this member leads, rests with its leader, or has heard it within an election's time. `leader_id`
-        alone does not say so: a member that may not stand keeps the last one for ever."""
+        """Whether this member leads, is quiesced, or heard from its leader within an election timeout.
+
+        `leader_id` is not enough, because a member that cannot campaign never clears it.
+        """
         return self.leader_id != NO_NODE and (self.leader is not None or self.rests or self._promise.ticks > 0)
 
     def unapplied(self) -> list[Entry]:
@@ -218,9 +217,9 @@ class RaftNode:
     # Input.
 
     def tick(self, now_ms: int) -> None:
-        """A tick of the group's clock has passed; it is `now_ms`."""
+        """Advance the logical clock by one tick at monotonic time `now_ms`."""
         if self.rests:
-            self.skip_ticks(1)  # a heartbeat now would be answered, and a late answer would end the rest
+            self.skip_ticks(1)  # no heartbeat: a late reply would wake the group
             return
         if self.leader is not None:
             if not self.leader.tick(now_ms):
@@ -230,12 +229,12 @@ class RaftNode:
             return
         self.skip_ticks(1)
         waits_for_disk = self.role is Role.CANDIDATE and self._must_persist_vote()
-        # A promise that was given under a longer election timeout than the present one may last longer than that.
+        # A vote promise made under a longer election timeout can outlast the current timeout.
         if self._elapsed_ticks >= self._patience_ticks() and not waits_for_disk and not self._promise.ticks:
             self.campaign()
 
     def skip_ticks(self, ticks: int) -> None:
-        """So many ticks have passed in which nothing was due (`ticks_to_due`)."""
+        """Account for idle ticks for which `tick` was not called (see `ticks_to_due`)."""
         if self.leader is not None:
             self.leader.skip_ticks(ticks)
         else:
@@ -243,8 +242,10 @@ class RaftNode:
             self._promise.tick(ticks)
 
     def ticks_to_due(self) -> int:
-        """In how many ticks `tick` must be called next, if nothing happens before: 1, unless the group is idle and its
-        leader known. A leader sends heartbeats only in `tick`, never in `skip_ticks`."""
+        """Return the ticks until `tick` must next be called, assuming no other input.
+
+        This is 1 unless the group is idle with a known leader. Only `tick` sends heartbeats; `skip_ticks` does not.
+        """
         if (self.rests or self.conf.is_unknown) and not self.has_ready():
             return _NEVER
         if self.forgetful or self.waits_for_forgetful() or self.conf.outgoing or self.has_ready():
@@ -254,7 +255,7 @@ class RaftNode:
         return 1 if self.leader_id == NO_NODE else max(1, self._patience_ticks() - self._elapsed_ticks)
 
     def _patience_ticks(self) -> int:
-        """After how many ticks without a leader this member stands for election."""
+        """Return the ticks without a leader after which this member campaigns."""
         # Without pre-vote every candidate, even one that cannot win, restarts the election timers of the others.
         hesitates = self.hesitates and self._config.pre_vote
         patience_ticks = self._timeout_ticks
@@ -264,35 +265,38 @@ class RaftNode:
         return patience_ticks + (self._config.election_ticks if hesitates else 0)
 
     def may_rest(self, absent: Collection[NodeId] = ()) -> bool:
-        """Whether this member leads, and its group waits for nothing but `absent` members that it can do without. The
-        driver wakes it when one of those is back."""
+        """Whether this member leads an idle group that has a majority without the `absent` members. The driver must
+        wake it when one of those returns."""
         log, leader = self._log, self.leader
         is_done = leader is not None and leader.may_rest(absent) and not (self.has_ready() or self.conf.outgoing)
         return is_done and self._applied == log.stable == log.last_index and not self.waits_for_forgetful()
 
     def rest(self) -> None:
-        """Put the group to rest; this member must be its leader."""
+        """Quiesce the group. This member must be the leader."""
         self._leading().rest()
         self.rests = True
 
     def _rest_with_leader(self, message: Heartbeat) -> bool:
-        """Rest, unless this member lacks something."""
+        """Quiesce if this follower is fully caught up, and return whether it did."""
         log = self._log
         has_all = message.whole_commit == log.committed == log.stable == log.last_index
         self.rests = has_all and not (self.forgetful or self._must_persist_vote())
         return self.rests
 
     def must_wake(self) -> bool:
-        """Whether this member rests although it has lost its leader, or somebody has forgotten something since."""
+        """Whether this member is quiesced but has since lost its leader or learned of an amnesiac member."""
         return self.rests and (self.leader_id == NO_NODE or self.forgetful or self.waits_for_forgetful())
 
     def has_heard(self, message: AnyMessage) -> bool:
-        """Whether a message to a resting leader only answers a heartbeat from before the rest, and changes nothing."""
+        """Whether `message` is a late heartbeat reply that need not wake a quiesced leader."""
         return self.leader is not None and isinstance(message, HeartbeatReply) and self.leader.is_late(message)
 
     def wake(self, now_ms: int, ticks: int, silent_ticks: int = 0) -> None:
-        """Rest no more, after so many ticks that this member has not counted. A follower tells its leader, which may
-        only be slow to be heard. It holds on to it, unless nothing has come from there for `silent_ticks`."""
+        """Leave quiescence after `ticks` uncounted ticks.
+
+        A follower notifies its leader, which may just be slow. It keeps refusing other candidates unless
+        `silent_ticks`, the length of the leader's silence, is nonzero.
+        """
         if not self.rests:
             return
         self.rests = False
@@ -307,8 +311,8 @@ class RaftNode:
             self._answer(HeartbeatReply(self._config.id, self.leader_id, self.term, 0))
 
     def miss_leader(self, silent_ticks: int) -> None:
-        """Nothing has come from the leader's node for so many ticks. A follower that was woken meanwhile holds on to
-        it no more, and answers the candidate that it has put off."""
+        """Report that the leader's node has been silent for `silent_ticks`. A woken follower stops waiting for the
+        leader and handles any deferred vote request."""
         if self._promise.held_ticks:
             self._promise.held_ticks = 0
             self._elapsed_ticks = max(self._elapsed_ticks, silent_ticks)
@@ -316,7 +320,7 @@ class RaftNode:
                 self.step(self._put_off)
 
     def reconfigure(self, config: RaftConfig) -> None:
-        """Use other timeouts from now on. What was promised under the earlier ones is kept."""
+        """Switch to new timeouts. Existing vote promises still hold."""
         before, self._config = self._config, config
         self._following.config = config
         if before.tick_ms and config.tick_ms:
@@ -326,8 +330,8 @@ class RaftNode:
             self.leader.reconfigure(config)
 
     def begin_anew(self) -> None:
-        """The member was taken out of the group, and its log begins anew, with nothing. What it has promised holds, and
-        if it is forgetful, it still is when it is let in again."""
+        """Restart with an empty log after removal from the group. The term, vote, vote promise and amnesiac state carry
+        over."""
         on_asked, had, forgetting, leader_id = self.on_asked, self.had, self._forgetting, self.leader_id
         RaftNode.__init__(self, self._config, self._storage, Index(0), None, self._random)
         self.on_asked, self.had, self.leader_id = on_asked, had, leader_id
@@ -340,15 +344,15 @@ class RaftNode:
         return self.conf.is_unknown and (self.leader_id, self.term) == (leader, term)
 
     def hear_of_leader(self, leader: NodeId, term: Term, *, is_replica: bool = False) -> None:
-        """Learn of a leader that does not count this node as a member, so that requests can be sent there. This holds
-        until newer information arrives.
+        """Record the leader of a group this node is not a member of, so that requests can be forwarded to it.
 
-        A member that stood for election before it heard of its removal may be in a later term than the group. It tells
-        the leader so, as it would answer a heartbeat: that costs one election, and else it would never know a leader.
-        The same holds outside a group whose voters were all put back to an earlier term, where it would keep the last
-        leader for ever. While it knows a leader, it tells only one that `is_replica` by its config table: another one
-        may be an old copy of a former voter, which would then elect itself in a later term than the real leader's.
-        That lessens the danger, and does not end it: the table may be old.
+        A member that campaigned before learning of its removal may be in a higher term than the group. It then sends
+        the leader its term, which costs one election; otherwise it would never accept a leader. The same applies when
+        all voters were rolled back to an earlier term, where it would keep a stale leader forever.
+
+        While it knows a leader, it sends its term only to a node that `is_replica` according to the cluster metadata.
+        Any other node may be an old copy of a former voter, which would then elect itself in a term above the real
+        leader's. This reduces the risk without removing it, since the metadata may be stale.
         """
         if term < self.term:
             if self.leader_id == NO_NODE or (is_replica and self.conf.is_unknown):
@@ -361,7 +365,7 @@ class RaftNode:
             self.is_told_out = True
 
     def hear_pulse(self, member: NodeId, term: Term, leader: NodeId) -> None:
-        """A member's pulse excuses its silence; in `term` it takes `leader` for the leader, which may be itself."""
+        """Handle an out-of-band keepalive from `member`, which regards `leader` (possibly itself) as leading `term`."""
         if term != self.term:
             return
         if self.leader is not None:
@@ -371,48 +375,48 @@ class RaftNode:
             self._hear_leader(leader, given_up=0)
 
     def campaign(self) -> None:
-        """Stand for election (paper, section 5.2), if this member may be elected."""
+        """Start an election (paper, section 5.2) if this member is eligible."""
         self._campaign(pre=self._config.pre_vote and not self.is_alone)
 
     def propose(self, data: bytes, kind: EntryKind = EntryKind.NORMAL) -> Index:
-        """Append an entry; the index that it has. Raises NotLeaderError, EntryTooBigError, UncommittedFullError,
+        """Append an entry and return its index. Raises NotLeaderError, EntryTooBigError, UncommittedFullError,
         TransferInProgressError."""
         return self._leading().propose(data, kind)
 
     def change_members(self, change: ConfChange) -> Index:
-        """Append a membership change; the index that it has. Raises NotLeaderError, InvalidChangeError,
+        """Append a membership change and return its index. Raises NotLeaderError, InvalidChangeError,
         ChangeInProgressError, NotCaughtUpError."""
         return self._leading().propose_change(change)
 
     def read_index(self, contexts: Iterable[int], now_ms: int) -> None:
-        """Ask for the index that reads must wait for, which came in before `now_ms`; a Ready's `reads` will have it,
-        unless leadership is lost. Raises NotLeaderError."""
+        """Request a read index for reads received before `now_ms`. It appears in `Ready.reads` unless leadership is
+        lost. Raises NotLeaderError."""
         self._leading().read_index(contexts, now_ms)
 
     def hold_commit(self) -> None:
-        """More entries are about to be proposed: let followers hear of commits with them, or when `tell_commit` is
-        called; and with heartbeats anyhow. It halves the messages of a busy group."""
+        """Piggyback the commit index on entries and heartbeats until `tell_commit`. Call this when more proposals are
+        imminent; it halves a busy group's messages."""
         if self.leader is not None:
             self.leader.hold_commit()
 
     def tell_commit(self) -> None:
-        """Let followers hear of commits at once again."""
+        """Resume sending the commit index as soon as it advances."""
         if self.leader is not None:
             self.leader.tell_commit()
 
     @property
     def lease_until_ms(self) -> int:
-        """Until when nobody else can lead, in monotonic ms; -1 without a lease."""
+        """Lease expiry in monotonic ms; -1 without a lease."""
         return -1 if self.leader is None else self.leader.lease_until_ms
 
     @property
     def election_ticks(self) -> int:
-        """Ticks without a leader after which a member may campaign, at the least."""
+        """The minimum election timeout in ticks."""
         return self._config.election_ticks
 
     @property
     def is_alone(self) -> bool:
-        """Whether this member is its own majority."""
+        """Whether this member is the only voter."""
         conf = self._confs.current
         return conf.voters == self._itself and not conf.outgoing
 
@@ -423,61 +427,61 @@ class RaftNode:
 
     @property
     def config(self) -> RaftConfig:
-        """The parameters that it goes by now."""
+        """The current Raft settings."""
         return self._config
 
     @property
     def installs(self) -> bool:
-        """Whether a snapshot was accepted that no Ready has handed out yet."""
+        """Whether an accepted snapshot is waiting for the next Ready."""
         return self._following.snapshot is not None
 
     def has_lease(self, now_ms: int) -> bool:
-        """Whether reads that came in before `now_ms` may be answered here, once all that is committed is applied."""
+        """Whether reads received before `now_ms` may be served locally once the committed entries are applied."""
         return self.leader is not None and self.leader.has_lease(now_ms)
 
     def transfer_leader(self, to: NodeId) -> None:
-        """Hand leadership over. Raises NotLeaderError, TransferError."""
+        """Start a leadership transfer. Raises NotLeaderError, TransferError."""
         self._leading().transfer(to)
 
     def send_snapshot(self, to: NodeId, meta: SnapshotMeta) -> None:
-        """The driver has brought a snapshot of `meta` to a follower in `wanting_snapshot`."""
+        """Tell a follower from `wanting_snapshot` to install the snapshot that the driver has delivered."""
         if self.leader is not None:
             self.leader.send_snapshot(to, meta)
 
     def lacks_snapshot(self, message: InstallSnapshot) -> None:
-        """The snapshot that this member is to install is not here any more. Refuse it, and promise nothing."""
+        """Reject an InstallSnapshot whose files are gone. The reply makes no vote promise."""
         if message.term == self.term:
             index = message.meta.index
             self._answer(AppendReply(self._config.id, message.sender, self.term, index, round=0, rejected=True))
 
-    # What was forgotten (`raft.amnesia`).
+    # Lost state (`raft.amnesia`).
 
     @property
     def forgetful(self) -> bool:
-        """Whether this member has forgotten what it promised, and has not caught up since."""
+        """Whether this member lost Raft state and has not recovered yet."""
         return self._forgetting.forgetful
 
     @property
     def told_by_leader(self) -> Position:
-        """What this member had promised at least, if its leader has told that it has forgotten that."""
+        """A position this member acknowledged and then lost, if the leader reported one."""
         return self._forgetting.known
 
     @property
     def has_recollected(self) -> bool:
-        """Whether this member is not forgetful, or may vote although it is."""
+        """Whether this member may vote: it is not amnesiac, or its recovery quorum has reported."""
         return not self.forgetful or self._forgetting.floor is not None
 
     @property
     def distrusted(self) -> Collection[NodeId]:
-        """Other members that have forgotten what they promised, as far as this one was told."""
+        """The peers known to be amnesiac."""
         return self._forgetting.distrusted
 
     def waits_for_forgetful(self) -> bool:
-        """Whether another member of the group is to catch up with what it had promised."""
+        """Whether another member of the group is amnesiac."""
         return any(map(self.conf.has, self.distrusted))
 
     def forget(self) -> None:
-        """This member has less than it had promised."""
+        """Mark this member as amnesiac and step down."""
         if self.forgetful:
             return
         self._forgetting.forgetful = True
@@ -486,9 +490,11 @@ class RaftNode:
             self._become_follower(self.term, NO_NODE)
 
     def drop_entries(self, first: Index) -> Index:
-        """Damage has cost the log an unapplied entry: lead no more, and let go of the entries from there on. Return the
-        first one that goes (`Log.drop_entries`). The driver has this member `forget_again` before it asks for a Ready,
-        and cuts the durable log."""
+        """Step down and discard entries from `first`, a corrupt unapplied entry. Return the first discarded index
+        (`Log.drop_entries`).
+
+        The driver must call `forget_again` before the next Ready, and truncate the stored log.
+        """
         if self.role is not Role.FOLLOWER:
             self._become_follower(self.term, NO_NODE)
         first = self._log.drop_entries(first)
@@ -501,48 +507,50 @@ class RaftNode:
         self._messages = [each for each in self._messages if not isinstance(each, AppendReply)]
 
     def forget_again(self) -> None:
-        """This member may have promised more since it heard the others, so it has to hear them again."""
+        """Restart amnesia recovery: this member may have acknowledged more since its last recovery quorum."""
         self._forgetting.become_whole()
         self.forget()
 
     def hold_back(self, elections: int) -> None:
-        """Vote for nobody for so many election timeouts, and stand only if told to (`campaign`)."""
+        """Refuse votes for `elections` election timeouts, and campaign only on an explicit `campaign` call."""
         self._promise.prolong(elections * self._config.election_ticks)
 
     def recollect(self, floor: Position, term: Term, *, may_stand: bool, skips_term: bool = False) -> None:
-        """All voters that can be known were heard: none of them is in a later term than `term`, and `floor` is the end
-        of the best log. It may be told again, as they go on. `skips_term`: this member may have voted in the next term,
-        for a new voter of whom they do not know."""
+        """Record the recovery quorum's highest `term` and best log position, `floor`. May be called again with updates.
+
+        `skips_term` means that this member may have voted in the next term, for a new voter unknown to the quorum.
+        """
         assert self.forgetful
         if not self.has_recollected:
             if term > self.term:
                 self._become_follower(term, NO_NODE)
             if self._vote == NO_NODE:
-                self._vote = self._config.id  # for nobody else: it may have had this member's vote already
+                self._vote = self._config.id  # use up this term's vote, which may have been cast before the loss
             self._forgetting.skipped_term = Term(term + 1 if skips_term else 0)
         self._forgetting.on_recollected(floor, may_stand=may_stand)
         self._following.look_whether_whole()
 
     def become_whole(self) -> None:
-        """What was forgotten does not matter any more."""
+        """Clear this member's amnesiac state."""
         self._forgetting.become_whole()
 
     def look_whether_has_led(self) -> None:
-        """A forgetful leader is whole once its first entry is committed, and durable here. It must know that before it
-        votes again: its floor lacks what it has committed."""
+        """Complete an amnesiac leader's recovery once its first entry is committed and locally durable.
+
+        This must happen before it votes again, because its minimum log does not cover the entries it committed.
+        """
         leader = self.leader
         if leader and self.has_recollected and self.commit_index >= leader.first_index <= self.promised().index:
             self.become_whole()
 
     def promises(self) -> Mapping[NodeId, Position]:
-        """The most that each other member is known to have promised to this one."""
+        """Return the highest position each peer has acknowledged to this member."""
         if self.leader is not None:
             self._keep_promises(self.leader)
         return self._forgetting.promises
 
     def distrust(self, member: NodeId, *, knows_it: bool) -> None:
-        """Record that another member has forgotten its promises. `knows_it`: that member is known to be aware of
-        this."""
+        """Mark a peer as amnesiac. `knows_it` says whether the peer is aware of its loss."""
         if self.leader is not None and member not in self.distrusted:
             self._keep_promises(self.leader)
             self.leader.begin_anew(member)
@@ -551,21 +559,20 @@ class RaftNode:
             self._votes.pop(member, None)
 
     def on_new_life(self, member: NodeId) -> None:
-        """Another member has begun a new life. If it is forgetful already, nobody looks whether it has lost even more,
-        and it may not know how far it has caught up: so its leader finds that out anew."""
+        """Handle a peer's restart. The leader probes an amnesiac peer again, because it is not checked for further loss
+        and may not know how far it had caught up."""
         if self.leader is not None and member in self.distrusted:
             self.leader.begin_anew(member)
 
     def trust(self, member: NodeId) -> None:
-        """Another member is whole again."""
+        """Mark a peer as recovered."""
         if member in self.distrusted:
             self._forgetting.trust(member)
             if self.leader is not None:
                 self.leader.begin_anew(member)
 
     def release(self, member: NodeId) -> None:
-        """Another member was taken out of the group, and has let go of what it had: it has promised nothing. (If it has
-        forgotten something, that matters again when it is let in.)"""
+        """Discard the watermark of a removed peer that deleted its data. An amnesiac mark stays, in case it rejoins."""
         self._forgetting.promises.pop(member, None)
 
     def _keep_promises(self, leader: Leader) -> None:
@@ -574,7 +581,7 @@ class RaftNode:
                 self._forgetting.on_promise(member, Position(leader.term, progress.match))
 
     def on_lost(self, member: NodeId) -> None:
-        """What was sent to a member may not arrive: its connection broke, or its snapshot failed."""
+        """Report that a member's connection broke or its snapshot transfer failed."""
         if self.leader is not None:
             self.leader.on_lost(member)
 
@@ -586,15 +593,15 @@ class RaftNode:
         return self.leader
 
     def step(self, message: AnyMessage) -> None:
-        """A message has come. Raises DivergedError."""
+        """Handle a message from a peer. Raises DivergedError."""
         if message.term > self.term:
             ahead = message.term - self.term
             if isinstance(message, Vote) and message.handover >= 0 and self._promise.allows(message.handover, ahead):
-                # The leader itself has said so, and has no lease any more.
+                # The leader requested this election and gave up its lease.
                 self._promise.ticks = 0
             elif isinstance(message, Vote) and self._holds_on_to_leader():
                 if message.sender == self.leader_id:
-                    # It leads no more (it was started anew): no other sign of life from there holds for it.
+                    # The leader restarted and is campaigning. Its node's liveness no longer implies a live leader.
                     self.leader_id = NO_NODE
                 self._put_off = message
                 return
@@ -644,10 +651,10 @@ class RaftNode:
         )
 
     def ready(self, *, entries_first: bool = False) -> Ready:
-        """What is to be done now. Entries are handed out once, also while an earlier Ready is still being persisted.
+        """Return the pending work. Each entry is returned once, even while an earlier Ready is being persisted.
 
-        `entries_first`: a follower that has entries to persist gets those to be applied in the next Ready, since its
-        leader waits for the acknowledgement.
+        With `entries_first`, a follower with entries to persist defers committed entries to the next Ready, because the
+        leader is waiting for its acknowledgement.
         """
         if self._promise.called != NO_HANDOVER:
             self._campaign(pre=False, handover=self._promise.called)
@@ -675,9 +682,8 @@ class RaftNode:
         )  # fmt: skip
 
     def take_urgent(self) -> list[AnyMessage]:
-        """What may leave while a Ready that was taken is still being made durable, however long that takes: a leader's
-        messages, and a follower's word that it hears its leader, which promises no more than what is durable
-        here already."""
+        """Return the messages that may be sent while a Ready is still being persisted: all of a leader's, and a
+        follower's heartbeat replies if they depend only on durable state."""
         urgent: list[AnyMessage] = []
         if self.leader is not None:
             urgent, self.leader.out = self.leader.out, urgent
@@ -688,7 +694,7 @@ class RaftNode:
         return urgent
 
     def advance(self, ready: Ready) -> None:
-        """A Ready is done: what it asked to be durable is. In the order in which they were taken."""
+        """Report that `ready` has been persisted. Call in the order the Readies were taken."""
         if ready.hard_state is not None and ready.must_sync:
             self._persisted = ready.hard_state
         if ready.snapshot is not None:
@@ -710,8 +716,7 @@ class RaftNode:
             self.leader.on_applied()
 
     def apply_change(self, entry: Entry) -> ConfState:
-        """An entry of kind CHANGE is being applied; the configuration as of it. A leader that it has removed leads no
-        more."""
+        """Apply a CHANGE entry and return the configuration at its index. A leader that it removes steps down."""
         conf = self._confs.applied_to(entry.index)
         if self.leader is not None and not self.conf.is_voter(self._config.id):
             self.leader.replicate()
@@ -722,7 +727,7 @@ class RaftNode:
     # Elections.
 
     def _holds_on_to_leader(self) -> bool:
-        """Whether this member has promised, by answering, not to vote for another leader yet."""
+        """Whether this member must ignore vote requests because it leads or recently had a leader."""
         return self.leader is not None or self._promise.ticks > 0 or self._promise.held_ticks > 0
 
     def _draw_timeout(self) -> None:
@@ -740,7 +745,7 @@ class RaftNode:
             self._following.matched = Index(0)
             self._vote = NO_NODE
             self._promise.begin_term()
-            # The next leader may cut off entries before they are durable: do not acknowledge them to an earlier one.
+            # The next leader may truncate entries before they are durable, so do not acknowledge them to the old one.
             self._drop_acknowledgements()
         self.role = Role.FOLLOWER
         self.leader = None
@@ -778,22 +783,25 @@ class RaftNode:
         free = self._vote == message.sender or (self._vote == NO_NODE and not promised)
         free = free or (message.pre and message.term > self.term)
         granted = free and self._forgetting.counts_vote_of(message.sender) and self._is_good_log(message)
-        # Who has nothing of the group votes only by a floor.
+        # A member without a log votes only against the minimum log of a recovery quorum.
         granted = granted and (self.forgetful or not self.conf.is_unknown)
         granted = granted and (message.pre or message.term != self._forgetting.skipped_term)
         if granted and message.pre and message.term > self.term + 1:
-            self._become_follower(Term(message.term - 1), NO_NODE)  # no candidate is two terms ahead of its helpers
+            self._become_follower(Term(message.term - 1), NO_NODE)  # stay within one term of the candidate
         if granted and not message.pre:
             self._vote = message.sender
             self._elapsed_ticks = 0
-        # A refused pre-vote tells of the term that the candidate has missed, a granted one repeats the question's.
+        # A rejected pre-vote reports the local term; a granted one echoes the requested term.
         term = message.term if granted else self.term
         self._answer(VoteReply(self._config.id, message.sender, term, granted, message.pre))
 
     def _is_good_log(self, message: Vote) -> bool:
-        """Whether a candidate's log is at least as up to date as this one (paper, section 5.4.1), and as the one that
-        this member had before it was taken out. A forgetful member compares with its floor; and with its own log only
-        if it may stand, for it may have led since the floor was set."""
+        """Whether a candidate's log is at least as up to date as this member's (paper, section 5.4.1), including any
+        log it had before removal.
+
+        An amnesiac member compares with its minimum log. If it may campaign it also compares with its own log, since it
+        may have led after the minimum was set.
+        """
         end = Position(message.last_term, message.last_index)
         if end < self.had:
             return False
@@ -825,29 +833,31 @@ class RaftNode:
             self._campaign(pre=False)
         elif result is VoteResult.WON:
             if self.is_alone:
-                self._promise.tick(_NEVER)  # it may have held back, and a leader does not count that down
+                self._promise.tick(_NEVER)  # clear any `hold_back` delay, which a leader does not count down
             self.role = Role.LEADER
             self.leader_id = self._config.id
             self.leader = Leader(self._config, self._log, self.term, self._confs, self.distrusted)
 
     def _must_persist(self) -> bool:
-        """Whether there is more than entries to make durable. A longer promise than before is kept over a restart. (A
-        leader has made its vote durable before.)"""
+        """Whether the hard state needs an fsync: a new term or vote, or a longer vote promise, must survive a restart.
+        A leader's vote is already durable."""
         return self._promise.ms > self._persisted.promise_ms or (self.leader is None and self._must_persist_vote())
 
     def _must_persist_vote(self) -> bool:
         persisted = self._persisted
         return self.term != persisted.term or self._vote != persisted.vote
 
-    # Following.
+    # Follower role.
 
     def _answer(self, message: AnyMessage) -> None:
         self._messages.append(message)
 
     def _answer_stale(self, message: AnyMessage) -> None:
-        """Tell a leader or a pre-candidate of an earlier term about this one. Without that, a member that has a higher
-        term and a majority that holds on to its leader would wait for each other for ever. Without pre-vote the
-        candidate is told: a member whose log does not name it would never ask for its vote, nor tell it otherwise."""
+        """Send the current term to a leader or pre-candidate from an earlier term.
+
+        Otherwise a member with a higher term and a majority loyal to its leader would ignore each other forever.
+        Without pre-vote, candidates are told too: a member whose log does not list one would never contact it.
+        """
         if isinstance(message, Append | Heartbeat | InstallSnapshot):
             self._tell_term(message.sender)
         elif isinstance(message, Vote) and (message.pre or not self._config.pre_vote):
@@ -859,9 +869,8 @@ class RaftNode:
     def _hear_leader(self, leader: NodeId, given_up: int) -> None:
         if self.leader is not None:
             raise DivergedError(
-                f"node {leader} leads term {self.term}, and so does this node, {self._config.id}: a member of the group"
-                " has forgotten its vote, or the disk of one of them is from before they had the same voters; this"
-                " node stops"
+                f"two leaders: node {leader} leads term {self.term}, and so does this node, {self._config.id}; a "
+                "member lost its vote, or one node's disk predates their common configuration; stopping"
             )
         if self.role is not Role.FOLLOWER or self.leader_id != leader:
             self._become_follower(self.term, leader)
@@ -881,7 +890,7 @@ class RaftNode:
 
     @staticmethod
     def _leave_joint(leader: Leader) -> None:
-        """Propose the end of a joint configuration; if that cannot be now, the next tick tries again."""
+        """Propose leaving the joint configuration. During a leadership transfer, the next tick retries."""
         try:
             leader.propose_change(LEAVE_JOINT)
         except TransferInProgressError:

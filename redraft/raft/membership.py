@@ -1,14 +1,13 @@
-"""Who is in the group: changes as log entries, and what each makes of a configuration (thesis chapter 4).
+"""Membership changes and the configurations they produce (thesis chapter 4).
 
-A change of one voter is made at once, since any two majorities of the old and the new group overlap (section 4.1);
-everything else goes through a joint configuration, which is left by an entry of its own (section 4.3). A configuration
-counts from the moment its entry is in the log, committed or not (section 4.1); an entry that gives way to another
-leader's takes its configuration with it. (A member that went by what it has applied could, after a leader has removed
-itself, wait for the vote of one that votes no more.)
+A single-voter change applies directly, since old and new majorities overlap (section 4.1). Other changes use a joint
+configuration, which a second entry ends (section 4.3). A configuration takes effect when its entry is appended,
+committed or not (section 4.1), and is reverted if the entry is truncated. (If it took effect on apply, a member could
+wait for the vote of a leader that has removed itself.)
 
-Majorities that overlap are not enough where members may forget (`raft.amnesia`). Half of an even number of voters
-and a new one are a majority at once; if that half forgets, none of the old voters knows of the one that remembers. So
-such a change can ask for a joint configuration, too (`with_witnesses`).
+Overlapping majorities are not enough when members can lose state (`raft.amnesia`). Half of an even number of voters
+plus a new voter form a majority. If that half loses state, no old voter knows of the new one, which has the only intact
+log. `with_witnesses` therefore makes such a change joint as well.
 """
 
 from __future__ import annotations
@@ -23,12 +22,12 @@ from redraft.raft.messages import ConfState
 
 
 class ChangeKind(enum.IntEnum):
-    """What becomes of a member."""
+    """The operation applied to one member."""
 
     ADD_VOTER = 0
     """A new member or a learner becomes a voter."""
     ADD_LEARNER = 1
-    """A new member, or a voter that shall vote no more, is sent entries and does not count."""
+    """A new member or a voter becomes a learner, which receives entries but does not vote."""
     REMOVE = 2
 
 
@@ -44,7 +43,7 @@ class ConfChange(msgspec.Struct, frozen=True, array_like=True):
 
     changes: tuple[MemberChange, ...] = ()
     context: bytes = b""
-    """The state machine's: opaque to Raft."""
+    """Application data, opaque to Raft."""
     is_joint: bool = False
     """Whether it goes through a joint configuration even if it changes one voter only."""
 
@@ -54,16 +53,16 @@ _decoder = msgspec.msgpack.Decoder(ConfChange)
 
 
 def encode_change(change: ConfChange) -> bytes:
-    """An entry's data."""
+    """Encode a membership change as entry data."""
     return msgspec.msgpack.encode(change)
 
 
 def decode_change(data: bytes) -> ConfChange:
-    """The change in an entry. Raises InvalidChangeError."""
+    """Decode the data of a CHANGE entry. Raises InvalidChangeError."""
     try:
         return _decoder.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise InvalidChangeError(f"a membership change that cannot be read: {error}") from error
+        raise InvalidChangeError(f"cannot decode membership change: {error}") from error
 
 
 def changed(conf: ConfState, change: ConfChange) -> ConfState:
@@ -71,7 +70,7 @@ def changed(conf: ConfState, change: ConfChange) -> ConfState:
     if not change.changes:
         return _left(conf)
     if conf.outgoing:
-        raise InvalidChangeError("another membership change is under way")
+        raise InvalidChangeError("another membership change is in progress")
     voters, learners = set(conf.voters), set(conf.learners)
     for member in change.changes:
         known = member.node in voters or member.node in learners
@@ -84,13 +83,13 @@ def changed(conf: ConfState, change: ConfChange) -> ConfState:
         elif not known:
             raise InvalidChangeError(f"node {member.node} is not a member")
     if not voters:
-        raise InvalidChangeError("a group cannot be without voters")
+        raise InvalidChangeError("a group needs at least one voter")
     if len(voters ^ set(conf.voters)) <= 1 and not change.is_joint:
         return ConfState(_sorted(voters), (), _sorted(learners))
     return ConfState(
         voters=_sorted(voters),
         outgoing=conf.voters,
-        # Who still votes in the old half becomes a learner only when that half is gone.
+        # An outgoing voter becomes a learner only when the joint configuration ends.
         learners=_sorted(learners - set(conf.voters)),
         learners_next=_sorted(learners & set(conf.voters)),
         auto_leave=True,
@@ -98,8 +97,8 @@ def changed(conf: ConfState, change: ConfChange) -> ConfState:
 
 
 def with_witnesses(conf: ConfState, change: ConfChange) -> ConfChange:
-    """The same change, made so that a majority of the present voters must know of each new one. Raises
-    InvalidChangeError."""
+    """Return `change`, made joint if needed to ensure that a majority of the current voters learns of each new voter.
+    Raises InvalidChangeError."""
     if len(conf.voters) % 2 == 0 and len(changed(conf, change).voters) > len(conf.voters):
         return msgspec.structs.replace(change, is_joint=True)
     return change
@@ -116,45 +115,45 @@ def _sorted(nodes: set[NodeId]) -> tuple[NodeId, ...]:
 
 
 class Configurations:
-    """One member's configurations: the one as of what is applied, and those of the log's entries behind it.
+    """The applied configuration followed by those of the unapplied entries.
 
-    Invariant: indexes grow; `current` is the last of them.
+    Invariant: indexes increase, and `current` is the last configuration.
     """
 
     def __init__(self, index: Index, conf: ConfState) -> None:
         self._states = [(index, conf)]
         self.current = conf
-        """The one that counts: of the last entry that makes one. An attribute, since each tick asks for it."""
+        """The active (latest) configuration. Stored as an attribute because every tick reads it."""
 
     @property
     def last_index(self) -> Index:
-        """The entry that made the current one."""
+        """Index of the entry that created the current configuration."""
         return self._states[-1][0]
 
     def may_lead(self, node: NodeId) -> bool:
-        """Whether `node` votes in any of them: one that an uncommitted entry removes may still be needed to commit it
+        """Whether `node` is a voter in any tracked configuration. A voter may be needed to commit its own removal
         (thesis section 4.2.2)."""
         return any(conf.is_voter(node) for _, conf in self._states)
 
     def append(self, index: Index, change: ConfChange) -> ConfState:
-        """An entry with a change was added to the log; the configuration that counts now. Raises InvalidChangeError."""
+        """Activate the change appended at `index` and return the new configuration. Raises InvalidChangeError."""
         self.current = changed(self.current, change)
         self._states.append((index, self.current))
         return self.current
 
     def truncate(self, index: Index) -> None:
-        """The log's entries from `index` on are gone."""
+        """Revert the configurations created at or after `index`."""
         while len(self._states) > 1 and self._states[-1][0] >= index:
             self._states.pop()
         self.current = self._states[-1][1]
 
     def applied_to(self, index: Index) -> ConfState:
-        """Everything up to `index` is applied; the configuration as of it."""
+        """Return the configuration at the applied `index` and discard older ones."""
         while len(self._states) > 1 and self._states[1][0] <= index:
             del self._states[0]
         return self._states[0][1]
 
     def restore(self, index: Index, conf: ConfState) -> None:
-        """A snapshot takes the place of the log."""
+        """Reset to the configuration of a snapshot."""
         self._states = [(index, conf)]
         self.current = conf

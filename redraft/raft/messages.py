@@ -1,4 +1,4 @@
-"""What a Raft group writes to its log and says to its peers: frozen records, encoded with msgspec.msgpack."""
+"""Raft log records and peer messages: frozen structs encoded with msgspec.msgpack."""
 
 from __future__ import annotations
 
@@ -9,24 +9,24 @@ import msgspec
 from redraft.ids import NO_NODE, Index, NodeId, Term
 
 NO_HANDOVER = -1
-"""The hand-over number of an election that no leader asked for."""
+"""The transfer number of an election that is not a leadership transfer."""
 NOT_TOLD = -1
-"""The `promise_ms` of a reply that does not report it, as those of older versions."""
+"""The `promise_ms` of a reply that omits it, as older versions do."""
 
 
 class EntryKind(enum.IntEnum):
-    """What an entry's data means."""
+    """The type of a log entry."""
 
     NOOP = 0
     """The entry a new leader starts its term with (thesis section 6.4); its data is empty."""
     NORMAL = 1
-    """The state machine's: opaque to Raft."""
+    """Application data, opaque to Raft."""
     CHANGE = 2
     """A membership change (thesis chapter 4)."""
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):
-    """One slot of the replicated log."""
+    """An entry of the replicated log."""
 
     index: Index
     term: Term
@@ -35,26 +35,26 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HardState(msgspec.Struct, frozen=True, array_like=True):
-    """What must be durable before any message that tells of it (Raft paper, figure 2), and the commit index,
-    which need not be but saves work at a restart."""
+    """State that must be durable before dependent messages are sent (paper, figure 2). The commit index is included
+    only to speed up restarts."""
 
     term: Term = Term(0)
     vote: NodeId = NO_NODE
     commit: Index = Index(0)
     promise_ms: int = 0
-    """The longest promise to a leader that may not have run out; 0 in what an older version has written."""
+    """Duration of the longest vote promise that may still be active; 0 if written by an older version."""
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True, order=True):
-    """How far a member is: a term, and an index in it."""
+    """A log position, ordered by term and then index."""
 
     term: Term = Term(0)
     index: Index = Index(0)
 
 
 class ConfState(msgspec.Struct, frozen=True, array_like=True):
-    """Who is in the group. While `outgoing` is not empty the group is in a joint configuration (thesis section 4.3):
-    a decision needs a majority of `voters` and one of `outgoing`."""
+    """Group membership. A non-empty `outgoing` marks a joint configuration (thesis section 4.3), which requires
+    majorities of both `voters` and `outgoing`."""
 
     voters: tuple[NodeId, ...] = ()
     outgoing: tuple[NodeId, ...] = ()
@@ -63,14 +63,14 @@ class ConfState(msgspec.Struct, frozen=True, array_like=True):
     """Voters of `outgoing` that become learners when the joint configuration is left."""
     auto_leave: bool = False
     is_unknown: bool = False
-    """The member is not of the group, or not yet, and knows nobody who is (see `OUTSIDE`)."""
+    """Whether this node is a non-member and does not know the membership (see `OUTSIDE`)."""
 
     def members(self) -> tuple[NodeId, ...]:
-        """Everybody that entries are sent to, in the order of their ids."""
+        """Return all voters and learners, sorted by id."""
         return tuple(sorted({*self.voters, *self.outgoing, *self.learners, *self.learners_next}))
 
     def has(self, node: NodeId) -> bool:
-        """Whether entries are sent to a node."""
+        """Whether `node` is a voter or a learner."""
         return node in self.voters or node in self.outgoing or node in self.learners or node in self.learners_next
 
     def is_voter(self, node: NodeId) -> bool:
@@ -79,14 +79,15 @@ class ConfState(msgspec.Struct, frozen=True, array_like=True):
 
 
 OUTSIDE = ConfState(is_unknown=True)
-"""The first configuration of a member that has nothing: it never was in the group, or was taken out and has deleted its
-data. It votes for nobody, unless it has forgotten that it was made a voter (`raft.amnesia`). It takes a snapshot
-only, since only that tells it who is in the group. (If it began with the group's first members, it might take itself
-for one of them, and form a majority with others that are as empty.)"""
+"""Initial configuration of a node that never joined the group, or was removed and deleted its data.
+
+The node does not vote, unless it is an amnesiac voter (`raft.amnesia`). It accepts only a snapshot, which supplies the
+membership. Starting from the bootstrap configuration instead could let several empty nodes form a majority.
+"""
 
 
 class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True):
-    """Where a snapshot stands in the log, and the group as of it."""
+    """A snapshot's last log position and the configuration at that position."""
 
     index: Index = Index(0)
     term: Term = Term(0)
@@ -94,7 +95,7 @@ class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True):
-    """What one member says to another. `term` is the sender's, but for pre-votes, which tell of the term to come."""
+    """Base class of peer messages. `term` is the sender's term, or the proposed term in a pre-vote."""
 
     sender: NodeId
     to: NodeId
@@ -109,11 +110,11 @@ class Vote(Message, frozen=True, array_like=True, tag="vote"):
     pre: bool = False
     """Only asks whether a vote would be granted (thesis section 9.6)."""
     handover: int = NO_HANDOVER
-    """Which hand-over of the leader's this election is for, so that its followers need not hold on to it."""
+    """Number of the leadership transfer that started this election. It releases voters from their vote promise."""
 
 
 class VoteReply(Message, frozen=True, array_like=True, tag="voted"):
-    """The answer to a Vote."""
+    """The reply to a Vote."""
 
     granted: bool
     pre: bool = False
@@ -127,80 +128,79 @@ class Append(Message, frozen=True, array_like=True, tag="append"):
     entries: list[Entry]
     commit: Index
     round: int
-    """The leader's heartbeat round; the answer has it too, which is what leases and read indexes count."""
+    """The leader's heartbeat round. Replies echo it to confirm leases and read indexes."""
     given_up: int = 0
-    """How many hand-overs the leader has given up in this term: a member that answers takes no part in those any
-    more."""
+    """Number of leadership transfers aborted in this term. A member that replies ignores those transfers afterwards."""
 
 
 class AppendReply(Message, frozen=True, array_like=True, tag="appended"):
-    """The answer to an Append or InstallSnapshot: everything up to `index` is durable here; or, when `rejected`, the
-    entry before those that were sent, at `index`, is not in this log."""
+    """The reply to an Append or InstallSnapshot. `index` is the last durable matching entry or, if `rejected`, the
+    preceding entry that did not match."""
 
     index: Index
     round: int
     rejected: bool = False
     hint_index: Index = Index(0)
-    """When rejected: the last entry here that may be in the leader's log, and its term."""
+    """On rejection, the sender's last entry that may match the leader's log."""
     hint_term: Term = Term(0)
     index_term: Term = Term(0)
-    """The term of the entry at `index` here, for the leader to compare with its own; 0 where it is not told."""
+    """The sender's term at `index`, for the leader to verify; 0 if not reported."""
     is_committed: bool = False
-    """When rejected: the entry at `hint_index` is committed here, so a leader's log must have it."""
+    """On rejection, whether the sender has committed `hint_index`, so that any leader must have that entry."""
     promise_ms: int = NOT_TOLD
     drift_ms: int = 0
     """The clock drift that the sender allows for; see `HeartbeatReply.drift_ms`."""
     is_outside: bool = False
-    """When rejected: the sender has no log at all, and takes a snapshot only (see `OUTSIDE`)."""
+    """On rejection, whether the sender has no log and needs a snapshot (see `OUTSIDE`)."""
 
 
 class Heartbeat(Message, frozen=True, array_like=True, tag="beat"):
-    """An AppendEntries without a look at the log, so that it is answered also where entries wait."""
+    """An AppendEntries without the log matching check, so it gets a reply even while entries are pending."""
 
     commit: Index
     """The leader's commit index, limited to the entries that the receiver is known to have."""
     round: int
     whole_commit: Index = Index(0)
-    """All that the leader knows to be committed: by it the receiver can tell how far behind it is."""
+    """The leader's uncapped commit index, from which the receiver computes its lag."""
     given_up: int = 0
-    """How many hand-overs the leader has given up in this term; see `Append.given_up`."""
+    """Number of leadership transfers aborted in this term; see `Append.given_up`."""
     commit_term: Term = Term(0)
-    """The term of the entry at `commit`, for the receiver to compare with its own; 0 where it is not told."""
+    """The term of the entry at `commit`, for the receiver to verify; 0 if not reported."""
     rests: bool = False
-    """Whether the leader says nothing more until there is something to say (`raft.member`, resting)."""
+    """Whether the leader quiesces after this heartbeat (see `raft.member`)."""
 
 
 class HeartbeatReply(Message, frozen=True, array_like=True, tag="beaten"):
-    """The answer to a Heartbeat."""
+    """The reply to a Heartbeat."""
 
     round: int
-    """0 from a member that has rested, and does not any more."""
+    """The acknowledged round, or 0 in the wake notice of a follower leaving quiescence."""
     promise_ms: int = NOT_TOLD
-    """How long the sender votes for nobody else, from when it heard this round, by its own clock."""
+    """How long the sender refuses votes after receiving this round, by its own clock."""
     drift_ms: int = 0
-    """By how much the sender's settings say that two clocks may drift apart meanwhile."""
+    """The sender's configured allowance for clock drift during that time."""
 
 
 class InstallSnapshot(Message, frozen=True, array_like=True, tag="snapshot"):
-    """A snapshot for a follower that needs entries which are gone (paper, section 7). The driver has brought the
-    snapshot itself to the receiver before it hands this message to the core there."""
+    """Tells a follower that needs compacted entries to install a snapshot (paper, section 7). The driver transfers the
+    snapshot's data before delivering this message."""
 
     meta: SnapshotMeta
     round: int
     given_up: int = 0
-    """How many hand-overs the leader has given up in this term; see `Append.given_up`."""
+    """Number of leadership transfers aborted in this term; see `Append.given_up`."""
 
 
 class TimeoutNow(Message, frozen=True, array_like=True, tag="now"):
-    """Campaign at once: the leader hands over (thesis section 3.10)."""
+    """Tells the target of a leadership transfer to campaign immediately (thesis section 3.10)."""
 
     handover: int = 0
-    """Which hand-over this is: how many the leader has given up before it in this term."""
+    """The transfer number: how many transfers were aborted earlier in this term."""
 
 
 AnyMessage = Vote | VoteReply | Append | AppendReply | Heartbeat | HeartbeatReply | InstallSnapshot | TimeoutNow
 
 
 def tells_of_waking(message: AnyMessage) -> bool:
-    """Whether a follower says by a message that it rests no more: that answers no round."""
+    """Whether `message` is a follower's wake notice, which acknowledges no round."""
     return isinstance(message, HeartbeatReply) and not message.round

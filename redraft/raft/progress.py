@@ -1,10 +1,10 @@
-"""What the leader knows of one follower, and what may be sent to it (after etcd's progress).
+"""Per-follower replication state and flow control, modeled on etcd's Progress.
 
-* PROBE: where the follower's log matches is not known; one message at a time, until one is accepted;
-* REPLICATE: messages follow each other without waiting, up to a window (pipelining, thesis section 10.2.1);
-* SNAPSHOT: what it needs is gone from the log; nothing is sent until it has a snapshot.
+* PROBE: the match index is unknown; one message is sent at a time until one is accepted.
+* REPLICATE: messages are pipelined up to the in-flight window (thesis section 10.2.1).
+* SNAPSHOT: the follower needs compacted entries; replication pauses until it has a snapshot.
 
-Invariants: `match` < `next`; the window is empty unless REPLICATE.
+Invariants: `match` < `next`; the window is empty except in REPLICATE.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ class ProgressState(enum.Enum):
     """How a leader sends entries to a follower."""
 
     PROBE = "probe"
-    """One message at a time, until it is known where their logs agree."""
+    """Send one message at a time until the match index is known."""
     REPLICATE = "replicate"
-    """As many as the window holds, without waiting for answers."""
+    """Pipeline messages up to the in-flight window."""
     SNAPSHOT = "snapshot"
-    """None, until the snapshot that it needs has arrived."""
+    """Send no entries until the follower has its snapshot."""
 
 
 class Progress:
-    """One follower (or learner)."""
+    """The leader's replication state for one follower or learner."""
 
     __slots__ = (
         "_inflight", "_inflight_bytes", "active", "awaiting", "commit_sent", "drift_ms", "held_until_ms", "match",
@@ -38,30 +38,30 @@ class Progress:
 
     def __init__(self, next_index: Index) -> None:
         self.match = Index(0)
-        """Everything up to here is durable there, and as in the leader's log."""
+        """Last index that is durable on the follower and matches the leader's log."""
         self.next = next_index
-        """The first entry to send."""
+        """Index of the next entry to send."""
         self.state = ProgressState.PROBE
         self.awaiting = False
-        """While probing: a message is not answered yet."""
+        """Whether a probe is awaiting its reply."""
         self.active = True
-        """It was heard of since the last check of the quorum."""
+        """Whether the follower was heard from since the last quorum check."""
         self.round = 0
-        """The newest heartbeat round that it answered."""
+        """The latest heartbeat round the follower acknowledged."""
         self.promise_ms, self.drift_ms = NOT_TOLD, 0
-        """The length of its promise, and the clock drift that it allows for, as that answer reported them."""
+        """Vote promise duration and drift allowance reported with that round."""
         self.held_until_ms = -1
-        """Until when it votes for nobody else, by the leader's clock; -1 if no such promise is known."""
+        """Expiry of the follower's vote promise by the leader's clock; -1 if none is known."""
         self.commit_sent = Index(0)
-        """The commit index that it was told."""
+        """The last commit index sent to the follower."""
         self.snapshot: SnapshotMeta | None = None
-        """In SNAPSHOT: the one that it was told to install."""
+        """In SNAPSHOT, the snapshot the follower was told to install."""
         self._inflight: deque[tuple[Index, int]] = deque()
         self._inflight_bytes = 0
 
     def probe(self) -> None:
-        """Find out anew where the logs match. A probe under way goes on from where it is: with no match known, a new
-        one would begin at the very first entry, which is most likely compacted."""
+        """Enter PROBE. An ongoing probe keeps its position: without a match index, a new one would start at the first
+        entry, which is probably compacted."""
         if self.state is ProgressState.PROBE:
             self.awaiting = False
             return
@@ -80,7 +80,7 @@ class Progress:
         self._inflight_bytes = 0
 
     def paused(self, config: RaftConfig) -> bool:
-        """Whether nothing with entries may be sent now."""
+        """Whether flow control blocks sending entries."""
         if self.state is ProgressState.REPLICATE:
             return (
                 len(self._inflight) >= config.max_inflight_appends or self._inflight_bytes >= config.max_inflight_bytes
@@ -88,7 +88,7 @@ class Progress:
         return self.awaiting or self.state is ProgressState.SNAPSHOT
 
     def in_flight(self) -> int:
-        """Messages with entries that are not answered yet."""
+        """Return the number of unacknowledged Appends with entries."""
         return len(self._inflight)
 
     def on_sent(self, last: Index, size_bytes: int) -> None:
@@ -101,7 +101,7 @@ class Progress:
             self.awaiting = True
 
     def on_accepted(self, index: Index) -> bool:
-        """The follower has everything up to `index`. Return whether the leader did not know that yet."""
+        """Record an acknowledgement up to `index`. Return whether the match index advanced."""
         news = index > self.match
         self.match = Index(max(self.match, index))
         self.next = Index(max(self.next, index + 1))
@@ -116,7 +116,7 @@ class Progress:
         return news
 
     def on_rejected(self, index: Index, hint: Index) -> bool:
-        """It lacks the entry at `index`; try behind `hint`. False for an answer that was overtaken by others."""
+        """Record a rejection at `index` and retry after `hint`. Return False if the reply is stale."""
         if self.state is ProgressState.SNAPSHOT:
             return False
         if self.state is ProgressState.REPLICATE:
@@ -127,7 +127,7 @@ class Progress:
         if index != self.next - 1:
             return False
         if index <= self.match:
-            # It has forgotten what it had acknowledged, or an old answer is late. Both ways nothing is known of it now.
+            # The follower lost acknowledged entries, or the reply is late. Either way the match index is unknown.
             self.match = Index(0)
         self.next = Index(max(min(index, hint + 1), self.match + 1))
         self.awaiting = False

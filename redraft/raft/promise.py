@@ -1,12 +1,10 @@
-"""What a member has promised its leader by answering it: to vote for nobody else for a while (thesis section 6.4.1).
+"""The vote promise: by replying to a leader, a member agrees to refuse votes for a while (thesis section 6.4.1).
 
-The leader's lease rests on that (`raft.rounds`). Only a hand-over may break it: then the leader itself has asked for
-the election, and has no lease any more. If a hand-over comes to nothing the leader gives it up, goes on, and has leases
-again. Each of its messages says how many it has given up in this term, and a member that answers one takes no part in
-those any more, however late their messages come.
+The leader's lease depends on it (`raft.rounds`). Only a leadership transfer overrides it, because the leader then gives
+up its lease. After aborting a transfer the leader uses leases again. Its messages carry the number of transfers aborted
+in this term, and a member that replied to one ignores delayed messages of those transfers.
 
-A member that starts may have answered a leader just before. It does not know, so it waits for as long as it may have
-promised: the longest promise is on its disk.
+A restarted member may have replied just before it stopped, so it waits out the longest promise recorded on disk.
 """
 
 from __future__ import annotations
@@ -16,42 +14,42 @@ from redraft.raft.messages import NO_HANDOVER
 
 
 class Promise:
-    """The promise of one member."""
+    """Timers that enforce one member's vote promise."""
 
     __slots__ = ("_given_up", "_no_handover_ticks", "called", "held_ticks", "ms", "ticks")
 
     def __init__(self, ms: int, ticks: int) -> None:
-        """A member has started that may have promised something `ms` long, which is over in `ticks`."""
+        """Start with a possible earlier promise of duration `ms` that expires in `ticks`."""
         self.ms = ms
-        """The longest promise that may not have run out, by the settings that it was given under."""
+        """Duration of the longest promise that may still be active, under the settings it was made with."""
         self.ticks = ticks
-        """For how long this member votes for nobody else, whatever it hears of later terms meanwhile, and from whom."""
+        """Remaining ticks in which this member refuses votes, even if it learns of higher terms."""
         self.held_ticks = 0
-        """For how long it holds on to a leader that it has not heard since a rest. No lease rests on that."""
+        """Remaining ticks in which a woken member waits for its leader before voting. No lease depends on this."""
         self._no_handover_ticks = ticks
-        """For how long it takes no part in a hand-over either: before it started, it may have answered a message which
-        said that the hand-over was given up."""
+        """Remaining ticks in which transfers are refused too: the member may have acknowledged an abort before it
+        restarted."""
         self._given_up = 0
-        """Hand-overs that this term's leader has said to have given up."""
+        """Number of aborted transfers reported by this term's leader."""
         self.called = NO_HANDOVER
-        """The hand-over that this member is to campaign for, unless a later message says that it was given up."""
+        """The transfer this member should campaign for, unless a later message aborts it."""
 
     def tick(self, ticks: int = 1) -> None:
-        """Time has passed."""
+        """Count the timers down by `ticks`."""
         self.ticks = max(0, self.ticks - ticks)
         self.held_ticks = max(0, self.held_ticks - ticks)
         self._no_handover_ticks = max(0, self._no_handover_ticks - ticks)
 
     def begin_term(self) -> None:
-        """Another leader's hand-overs are counted anew."""
+        """Reset the per-term state; each leader numbers its own transfers."""
         self._given_up = self.held_ticks = 0
         self.called = NO_HANDOVER
 
     def renew(self, config: RaftConfig, given_up: int) -> None:
-        """A leader was heard, and will be answered."""
+        """Renew the promise before replying to the leader."""
         self.held_ticks = 0
         if self.ticks <= config.election_ticks:
-            # What was promised by other settings has run out before this does.
+            # Any promise made under earlier settings expires before this one.
             self.ticks = config.election_ticks
             self.ms = config.promise_ms
         self._given_up = max(self._given_up, given_up)
@@ -63,11 +61,11 @@ class Promise:
         self.ticks = self._no_handover_ticks = max(self.ticks, ticks)
 
     def reconfigure(self, before: RaftConfig, config: RaftConfig) -> None:
-        """A tick has another length from now on."""
+        """Rescale the timers to a new tick duration."""
         self.ticks = config.ticks_of(self.ticks * before.tick_ms)
         self._no_handover_ticks = config.ticks_of(self._no_handover_ticks * before.tick_ms)
 
     def allows(self, handover: int, terms_ahead: int) -> bool:
-        """Whether this member may help to elect a successor in a hand-over: it has answered no message which said that
-        the hand-over was given up. (It cannot have answered the leader of a term that it has never entered.)"""
+        """Whether this member may take part in a transfer, which requires that it never acknowledged its abort. It
+        cannot have done so in a term it never entered."""
         return not self._no_handover_ticks and (terms_ahead > 1 or handover >= self._given_up)

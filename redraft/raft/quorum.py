@@ -1,4 +1,4 @@
-"""What a majority says, also of both halves of a joint configuration (thesis section 4.3)."""
+"""Quorum calculations for simple and joint configurations (thesis section 4.3)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from redraft.raft.messages import ConfState
 
 
 class VoteResult(enum.Enum):
-    """How an election stands."""
+    """The outcome of an election so far."""
 
     WON = "won"
     LOST = "lost"
@@ -18,7 +18,7 @@ class VoteResult(enum.Enum):
 
 
 def reached(conf: ConfState, value_of: Callable[[NodeId], int]) -> int:
-    """The highest value that a majority of the voters has reached, of each half. 0 without voters."""
+    """Return the highest value reached by a majority of voters (of both halves, if joint); 0 without voters."""
     value = _reached(conf.voters, value_of)
     return min(value, _reached(conf.outgoing, value_of)) if conf.outgoing else value
 
@@ -31,7 +31,7 @@ def _reached(voters: Sequence[NodeId], value_of: Callable[[NodeId], int]) -> int
 
 
 def vote_result(conf: ConfState, votes: Mapping[NodeId, bool]) -> VoteResult:
-    """How an election stands after these votes; a member that is not in `votes` has not answered."""
+    """Tally an election. Members missing from `votes` have not replied yet."""
     results = {_vote_result(half, votes) for half in (conf.voters, conf.outgoing) if half}
     if VoteResult.LOST in results or not results:
         return VoteResult.LOST

@@ -1,13 +1,13 @@
-"""Rounds: what the answers of a majority tell a leader of the time at which it still led (thesis 6.4, 6.4.1).
+"""Heartbeat rounds, which confirm leadership for read indexes and leases (thesis sections 6.4, 6.4.1).
 
-Every message of a leader carries the number of its newest round, and every answer the number that it answers. Once a
-majority has answered a round, the leadership was good when that round began: nobody else can have been elected before.
+Each leader message carries the latest round number, and replies echo it. Acknowledgement by a majority proves that no
+other leader had been elected when the round started.
 
-* A read waits for a round that begins after it.
-* Whoever answered has promised to vote for nobody else for some time, which was told with the answer and counts from
-  the beginning of the round. What a majority has promised is a lease: it lasts until the first of them is free.
+* A read waits for a round that starts after it arrived.
+* Each reply includes a vote promise, counted from the start of the round. The lease lasts while a majority's promises
+  are active.
 
-Invariants (`check`): the numbers that reads wait for rise; what waits is not answered yet.
+Invariants (`check`): waiting reads are ordered by round, and their rounds are not acknowledged yet.
 """
 
 from __future__ import annotations
@@ -20,29 +20,29 @@ from redraft.ids import Index
 from redraft.raft.ready import ReadState
 
 MOST_ROUNDS = 256
-"""An answer to a round that is older than this many gives no lease."""
+"""Number of round start times kept. Replies to older rounds grant no lease."""
 _NO_ROUNDS = array("q", [-1]) * MOST_ROUNDS
 
 
 class Rounds:
-    """The rounds of one leadership."""
+    """The heartbeat rounds of one leader term."""
 
     __slots__ = ("_answered", "_began_ms", "_reads", "lease_until_ms", "newest")
 
     def __init__(self) -> None:
         self.newest = 0
-        """The number of the round that began last; 0 before the first."""
+        """The latest round number; 0 before the first."""
         self._answered = 0
-        """The newest round that a majority has answered."""
+        """The latest round acknowledged by a majority."""
         self._began_ms = _NO_ROUNDS[:]
-        """When the newest ones began, each at its number modulo `MOST_ROUNDS`; -1 for one that gives no lease."""
+        """Ring buffer of round start times; -1 for a round that grants no lease."""
         self._reads: deque[tuple[int, ReadState]] = deque()
         """Reads, and the round that each of them waits for."""
         self.lease_until_ms = -1
-        """Until when nobody can be elected who was not told to campaign; -1 if that is not known of any time."""
+        """Time before which only a leadership transfer can elect another leader; -1 without a lease."""
 
     def begin(self, now_ms: int) -> None:
-        """Begin a round; at -1 ms if the time is not known, and then it gives no lease."""
+        """Start a round. If `now_ms` is -1 (unknown), the round grants no lease."""
         self.newest += 1
         self._began_ms[self.newest % MOST_ROUNDS] = now_ms
 
@@ -51,11 +51,11 @@ class Rounds:
         return self._began_ms[number % MOST_ROUNDS] if 0 <= self.newest - number < MOST_ROUNDS else -1
 
     def wait_for_next(self, contexts: Iterable[int], index: Index) -> None:
-        """Have reads, which need what is applied up to `index`, wait for the round that is to begin next."""
+        """Queue reads with read index `index` for confirmation by the next round."""
         self._reads += [(self.newest + 1, ReadState(context, index)) for context in contexts]
 
     def on_answered(self, number: int) -> list[ReadState]:
-        """A majority has answered the round `number`, and so all before it; the reads that need not wait any more."""
+        """Record that a majority acknowledged rounds up to `number`, and return the reads this confirms."""
         self._answered = max(self._answered, number)
         ready = []
         while self._reads and self._reads[0][0] <= number:
@@ -67,17 +67,17 @@ class Rounds:
         return bool(self._reads)
 
     def hold_until(self, until_ms: int) -> None:
-        """A majority votes for nobody else until then."""
+        """Extend the lease to `until_ms`."""
         self.lease_until_ms = max(self.lease_until_ms, until_ms)
 
     def hold_only_until(self, until_ms: int) -> None:
-        """A majority is held only until then, since the voters have changed or one has forgotten its promise: those who
-        gave a longer lease may be too few now to prevent an election."""
+        """Cap the lease at `until_ms`. After a membership change or state loss, the members that granted a longer one
+        may be too few to prevent an election."""
         self.lease_until_ms = min(self.lease_until_ms, until_ms)
 
     def revoke_leases(self) -> None:
-        """The rounds so far give no lease any more: who has answered them may vote for somebody else from now on. Reads
-        go on waiting for them: who answered had voted for nobody else by then."""
+        """Revoke the leases of all rounds so far, since their responders may now vote. The rounds still confirm reads:
+        a responder had not voted when it replied."""
         self.lease_until_ms = -1
         self._began_ms = _NO_ROUNDS[:]
 

@@ -1,4 +1,4 @@
-"""What a member tells about itself."""
+"""Role and status of a Raft member."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from redraft.ids import Index, NodeId, Term
 
 
 class Role(enum.Enum):
-    """What a member is in its term."""
+    """A member's role in its current term."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre-candidate"
@@ -18,7 +18,7 @@ class Role(enum.Enum):
 
 
 class Status(NamedTuple):
-    """What INFO and tests show."""
+    """A summary of a member's state, for INFO and tests."""
 
     id: NodeId
     role: Role

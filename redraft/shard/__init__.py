@@ -1,4 +1,4 @@
-"""One Raft group, whole: its consensus, its keyspace, the execution of commands, its flushes. Sans-IO.
+"""A shard replica: its Raft member, keyspace, command execution and flushes.
 
-Here may not live: sockets, sessions' protocol state, encoding of replies, files. The log and the image are handed in.
+This package does no I/O and holds no session or protocol state. The caller supplies the log and the image.
 """

@@ -1,19 +1,15 @@
-"""A batch: what a shard executes with one log entry, in order.
+"""A batch: the commands a shard executes, in order, for one log entry.
 
-Theory: the tick is the unit of group commit, and a batch is a tick's work for one shard. It holds
-writes, which become the entry, and on the leader also *what stands behind a write in a client's pipeline*: a read after
-a write on one connection must see that write and nothing later, so it is executed where it stands, when the entry is
-applied, without being logged. A pipeline of alternating writes and reads thus costs one fsync.
+A batch is one tick's work for a shard and the unit of group commit. Its writes form the entry. On the leader it also
+holds reads pipelined behind a write. Such a read must see that write and nothing later, so it runs in position when the
+entry is applied, without being logged. A pipeline of alternating writes and reads thus costs one fsync.
 
-Neighbours that call the same command make one run, whoever sent them: fifty clients that each send a SET are executed
-in one loop, and logged as one MSET (`commands.joined`).
+Consecutive calls of one command form a run, across clients: fifty SETs execute in one loop and are logged as one MSET
+(`commands.joined`). A script's log fragment is empty until speculative execution fills it (`shard.speculation`). A
+transaction is dropped if a watched key expires by the entry's timestamp (`expire`).
 
-Invariants: `items` is in execution order; `fragments` packs exactly the writes among them in the same order, or one
-call for several that were joined; a batch with `index` was proposed under `term` and takes no further writes, but may
-still take unlogged items until it is applied.
-
-A script is *tried* before it can be logged (`shard.speculation`): its place among the fragments is empty until then. A
-transaction that watches a key with a deadline is left out if the key expires by the time of the entry (`expire`).
+Invariants: `items` is in execution order; `fragments` encodes exactly its writes in that order, possibly coalesced; a
+batch with an `index` was proposed in `term` and accepts only unlogged items, until it is applied.
 """
 
 from __future__ import annotations
@@ -30,76 +26,75 @@ from redraft.resp.reply import NIL_ARRAY
 from redraft.shard import entry
 
 NEVER_MS = 1 << 63
-"""A time that does not come."""
+"""A deadline that is never reached."""
 
 
 class TransactionStep(NamedTuple):
-    """One command of an EXEC: either to be executed, or (`command` None) the node's own business."""
+    """One queued command of a transaction. If `command` is None, the step runs `answer` instead."""
 
     command: Command | None
     argv: list[bytes]
     database: int
     answer: Callable[[], Reply] = lambda: None
-    """Does the node's part when its turn comes, and returns the reply."""
+    """Runs a step that the node handles and returns its reply."""
 
 
 class Transaction(NamedTuple):
-    """What EXEC executes; it stands in an item where a plain command has its `Command`."""
+    """A MULTI/EXEC transaction, stored in a batch item in place of a `Command`."""
 
     steps: list[TransactionStep]
     watched: Sequence[Place] = ()
-    """The keys that it relies on. Scripts before it in its batch must not change them: else nothing of it is executed,
-    and the reply is a null array."""
+    """The watched keys. If an earlier script in the batch changes one, the transaction aborts with a null array."""
     until_ms: int = NEVER_MS
-    """When the first watched key expires: an entry of that time or later does not execute the transaction either."""
+    """Earliest expiry of a watched key. The transaction aborts if the entry's timestamp reaches it."""
     is_metered: bool = False
-    """Whether its writes may not fit in memory. It is then tried, and discarded whole if they do not."""
+    """Whether the writes might exceed the memory limit. If so, they run speculatively and are all discarded on
+    excess."""
 
 
 class Repetition(NamedTuple):
-    """What tried commands did, to be done again in earnest; it stands in an item where these had their `Command`."""
+    """Replaces a speculatively executed `Command` in a batch item, and applies its effects after commit."""
 
     repeat: Callable[[], list[Reply]]
     """Executes the writes again, and returns the replies to the commands."""
 
 
 NOT_DONE = Repetition(lambda: [NIL_ARRAY])
-"""Stands in the place of a transaction that is not executed."""
+"""Replaces an aborted transaction."""
 
 
 class Expiring(NamedTuple):
-    """A transaction that is not tried, and is executed only until some time."""
+    """Locates a non-speculative transaction that watches a key with a TTL, so that it can be dropped."""
 
     item: int
-    """Its position among the items."""
+    """Index into the batch's items."""
     first: int
-    """The position of the first of its fragments."""
+    """Index of the transaction's first fragment."""
     fragments: int
     """How many fragments it has; 0 if it is not logged."""
     logged: int
     """How many commands these fragments hold, MULTI, EXEC and SELECT included."""
     database: int
-    """The database that the log has selected behind it."""
+    """The database selected in the log after the transaction."""
 
 
 class Tried(NamedTuple):
-    """An item of tried commands, or a transaction with some: what is logged of it is known after the trial
-    (`shard.speculation`)."""
+    """Locates a batch item whose log fragment comes from speculative execution (`shard.speculation`)."""
 
     item: int
-    """Its position among the items."""
+    """Index into the batch's items."""
     fragment: int
-    """The position of the fragment that is to be made."""
+    """Index of the fragment to fill in."""
     database: int
-    """The database that the log has selected there, before and after it."""
+    """The database selected in the log before and after the fragment."""
 
 
 Takers = list[tuple[Any, int]]
-"""Who gets the replies of a run, in order: (owner, how many). The owner is the node's; None when nobody waits."""
+"""Recipients of a run's replies, in order, as (owner, count). An owner is opaque here, and None if no client waits."""
 
 
 class Run(NamedTuple):
-    """One command again and again, with different arguments, for one client or for several; or one transaction."""
+    """Consecutive calls of one command, from one or more clients, or a single transaction."""
 
     command: Command | Transaction | Repetition
     argvs: list[list[bytes]]
@@ -108,7 +103,7 @@ class Run(NamedTuple):
 
 
 class Batch:
-    """Work to be executed together."""
+    """The commands executed with one log entry."""
 
     __slots__ = (
         "applied",
@@ -151,48 +146,47 @@ class Batch:
         """The database that the fragments so far have selected."""
         self.joined: Joined | None = None
         self.joined_calls = self.joined_start = self.joined_end = 0
-        """How many calls were last joined into one logged command (by `joined`), and the range of their fragments. More
-        calls can join them as long as no other fragment follows."""
+        """Call count and fragment range of the latest coalesced command. It can grow until another fragment follows."""
         self.joins: Command | None = None
-        """The command of those calls, while nothing else was added behind them."""
+        """The command being coalesced; None once another item is added."""
         self.index: Index | None = None
         self.term: Term | None = None
         self.applied = False
         self.is_urgent = False
-        """Whether it waits neither for more writes nor for the entry under way."""
+        """Whether to propose without waiting for more writes or for the in-flight entry."""
         self.is_early = False
-        """Whether it was closed before it was full, and has not had its turn yet: that is no congestion."""
+        """Whether the batch was closed before it was full and awaits its first proposal. This is not congestion."""
         self.tried: list[Tried] = []
-        """The items that must be tried before the batch can be logged."""
+        """The items that need speculative execution before the batch can be logged."""
         self.expiring: list[Expiring] = []
         self.reserved_bytes = self.expected_bytes = self.inflow_bytes = 0
-        """Estimates (`node.replica.write_quota`): the growth from admitted writes, the growth from writes that are still to be
-        tried, and how much both can add to a single key."""
+        """Memory estimates (`node.replica.write_quota`): growth from admitted writes, growth from writes awaiting
+        speculation, and the most that both can add to one key."""
         self.relocates = False
         """Whether its writes may move data of any size from one key to another."""
         self.trial_ns = 0
-        """How long the trial is expected to take, by what its commands have taken so far."""
+        """Expected duration of speculative execution, based on the commands' mean latency."""
         self.touched: KeyspaceTrial | None = None
-        """Tells, after a trial, which keys it has touched."""
+        """The undo log of the speculative execution, which lists the keys it touched."""
         self.data = b""
-        """The entry's data after a trial. It is kept so that the trial is not repeated if Raft refuses it for now."""
+        """The encoded entry, kept so that speculation is not repeated if Raft defers the proposal."""
         self.owners: list[Any] = []
         """For the node: the distinct owners of the items, in order of arrival."""
 
     def add_write(self, owner: Any, command: Command, argv: list[bytes], database: int) -> None:
-        """Put a write last: it will be logged."""
+        """Append a logged write."""
         self._add(owner, command, [argv], database)
         self._log(argv, database)
 
     def add_writes(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, packed: bytes) -> None:
-        """Put a run of writes last; `packed` is all of them as `entry.pack` would pack them."""
+        """Append a run of writes. `packed` is their encoding by `entry.pack`."""
         count = len(argvs)
         self.writes += count
         self.logged_bytes += len(packed)
         joined = command.joined
         arguments = None if joined is None else joined.maybe_arguments(argvs, packed)
         if arguments is not None and command is self.joins and database == self.database:
-            _, all_argvs, _, takers = self.items[-1]  # many clients send the same: this is what most of them cost
+            _, all_argvs, _, takers = self.items[-1]  # hot path: many clients sending the same command
             all_argvs += argvs
             takers.append((owner, count))
             self.joined_calls += count
@@ -213,7 +207,7 @@ class Batch:
         self.joined_end = len(self.fragments)
 
     def add_unlogged(self, owner: Any, command: Command | Transaction, argv: list[bytes], database: int) -> None:
-        """Put a read, or a transaction without writes, last: it is executed in its turn and not logged."""
+        """Append a read or a read-only transaction, which executes in order but is not logged."""
         self._add(owner, command, [argv], database)
         if isinstance(command, Transaction):
             self._note_end(command, len(self.fragments), self.logged)
@@ -234,7 +228,7 @@ class Batch:
         return self.tried[-1].item == len(self.items) - 1 and isinstance(command, Command) and not command.tried
 
     def add_metered(self, owner: Any, command: Command, argv: list[bytes], database: int) -> None:
-        """Put a write last that is logged only if its trial shows that it fits in memory."""
+        """Append a write that is logged only if speculative execution shows that it fits in memory."""
         self.joins = None
         self.items.append(Run(command, [argv], database, [(owner, 1)]))
         self._try_last()
@@ -242,7 +236,7 @@ class Batch:
         self.logged_bytes += sum(map(len, argv))
 
     def add_transaction(self, owner: Any, transaction: Transaction, argv: list[bytes], database: int) -> None:
-        """Put a transaction last; its writes are logged between MULTI and EXEC."""
+        """Append a transaction. Its writes are logged between MULTI and EXEC."""
         self._add(owner, transaction, [argv], database)
         writes = [s for s in transaction.steps if s.command is not None and s.command.kind is Kind.DATA_WRITE]
         is_after_scripts = bool(self.tried and transaction.watched)
@@ -262,7 +256,7 @@ class Batch:
         self._note_end(transaction, first, logged)
 
     def _note_end(self, transaction: Transaction, first: int, logged: int) -> None:
-        """The last item is a transaction; its fragments are those from the `first` on."""
+        """Track the transaction just added, whose fragments start at `first`, if a watched key can expire."""
         if transaction.until_ms < NEVER_MS:
             count = len(self.fragments) - first
             self.expiring.append(Expiring(len(self.items) - 1, first, count, self.logged - logged, self.database))
@@ -278,7 +272,7 @@ class Batch:
                     self.logged -= logged - 1
 
     def add_tried(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, size: int) -> None:
-        """Put a run of tried commands last, of `size` bytes in all."""
+        """Append a run of speculative commands totaling `size` bytes."""
         items = len(self.items)
         self._add(owner, command, argvs, database)
         if len(self.items) > items:
@@ -287,8 +281,10 @@ class Batch:
         self.logged_bytes += size
 
     def take_out(self, owner: Any, item: int, position: int) -> list[list[bytes]]:
-        """Take out, and return in order, all that an owner has from a position of an item on. Nothing is taken unless
-        all of it is reads and calls that are still to be tried, which have no fragments. O(calls behind that place)."""
+        """Remove and return an owner's calls from `position` in `item` onward. O(later calls).
+
+        Nothing is removed unless all of them are reads or pending speculative calls, which have no fragments.
+        """
         later = [at for at in range(item, len(self.items)) if any(each is owner for each, _ in self.items[at].takers)]
         for at in later:
             command = self.items[at].command
@@ -315,7 +311,7 @@ class Batch:
         self.logged += 1
 
     def _end_joined(self) -> None:
-        """Write the head of the command that joins the last calls, now that their number is known."""
+        """Write the header of the coalesced command, now that its call count is known."""
         if self.joined is not None:
             self.fragments[self.joined_start] = self.joined.begin(self.joined_calls)
 
@@ -340,7 +336,7 @@ class Batch:
 
 
 def _take_out(run: Run, owner: Any, position: int) -> list[list[bytes]]:
-    """Take an owner's calls out of a run, from a position on."""
+    """Remove and return an owner's calls in `run` from `position` onward."""
     taken: list[list[bytes]] = []
     argvs: list[list[bytes]] = []
     takers: Takers = []

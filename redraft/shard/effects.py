@@ -1,7 +1,7 @@
-"""What scripts wrote on trial, as it is logged and then executed *in earnest*: for good, once it is committed.
+"""Script effects: the writes recorded during speculative execution, which are logged and applied after commit.
 
-It comes in parts. A part is the transaction of one script; or a run, of scripts that wrote once each and called the
-same command, which is logged and executed like any run of writes.
+Effects are grouped into parts. A part is either one script's transaction, or a run from consecutive scripts that each
+made a single call of the same write command.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ from redraft.shard import entry
 
 
 class Effect(msgspec.Struct, gc=False):
-    """A write that a script called, or a command of the node that tells of its writes (PUBLISH)."""
+    """A write called by a script, or a node command deferred until commit (PUBLISH)."""
 
     command: Command
     argv: list[bytes]
     database: int
     reply: bytes = b""
-    """Its encoded reply on trial, for `Trial.compares`."""
+    """The encoded reply from speculative execution, for `Trial.compares`."""
 
 
 class Part(NamedTuple):
-    """Effects in order."""
+    """Effects that are logged together, as a run or as a transaction."""
 
     effects: list[Effect]
     is_run: bool
@@ -60,8 +60,8 @@ def _is_plain(command: Command) -> bool:
 
 
 def logged(parts: list[Part], selected: int) -> tuple[bytes, int]:
-    """The log fragment of `parts`, and how many RESP arrays it holds. The log has selected the database `selected`
-    before the fragment, and has it selected again at its end."""
+    """Encode `parts` as a log fragment and return it with its command count. The fragment starts and ends in database
+    `selected`."""
     fragments: list[bytes] = []
     count = 0
     database = selected

@@ -1,17 +1,16 @@
-"""A log entry's data: what the leader decided beside the commands, then the commands as Redis writes them.
+"""The payload format of a shard's log entry: a header chosen by the leader, then commands in AOF format.
 
 ```
 byte 0       format version, 2
-8 bytes      the leader's clock, Unix ms, big endian: the time of every command in the entry
-8 bytes      the seed of the entry's randomness
-4 bytes      how many RESP arrays follow
-the rest     a fragment of an append-only file: RESP arrays, `SELECT n` before commands of another database than the
-             last (each entry starts in database 0), `MULTI` … `EXEC` around a transaction
+8 bytes      timestamp of all commands in the entry: Unix ms by the leader's clock, big endian
+8 bytes      random seed
+4 bytes      number of RESP arrays
+the rest     RESP arrays, with `SELECT n` at each database change (an entry starts in database 0)
+             and `MULTI` … `EXEC` around transactions
 ```
 
-Encoding is `hiredis.pack_command`, decoding is hiredis: C speed both ways, and people can read a log.
-
-Calls in a row may be logged as one call of another command: SETs as one MSET (`commands.joined`).
+The format is human-readable, and hiredis encodes and decodes it in C. Consecutive calls may be coalesced, for example
+SETs into one MSET (`commands.joined`).
 """
 
 from __future__ import annotations
@@ -30,16 +29,16 @@ _HEADER = struct.Struct(">BqQI")
 HEADER_BYTES = _HEADER.size
 
 pack = cast(Callable[[tuple[bytes, ...]], bytes], hiredis.pack_command)
-"""A command as a RESP array; hiredis's own annotation is of one-element tuples."""
+"""Encodes a command as a RESP array. The cast corrects hiredis's one-element tuple annotation."""
 MANY = 12
-"""From so many commands on it pays to pack them in one go."""
+"""Minimum command count at which bulk encoding is faster."""
 
 MULTI = pack((b"MULTI",))
 EXEC = pack((b"EXEC",))
 
 
 class EntryHeader(NamedTuple):
-    """What the leader stamped into an entry."""
+    """The timestamp and random seed that the leader assigned to an entry."""
 
     time_ms: int
     seed: int
@@ -48,21 +47,21 @@ class EntryHeader(NamedTuple):
 
 
 class LoggedCommand(NamedTuple):
-    """One write of an entry; or one of the marks around a transaction's, `[b"MULTI"]` and `[b"EXEC"]`."""
+    """A logged write, or a MULTI or EXEC marker."""
 
     database: int
     argv: list[bytes]
 
 
 class LoggedRun(NamedTuple):
-    """Commands of one name that stand in a row."""
+    """Consecutive logged calls of one command."""
 
     database: int
     argvs: list[list[bytes]]
 
 
 def pack_all(commands: list[list[bytes]]) -> bytes:
-    """Commands as RESP arrays in a row. Many of one length are formatted in one go: 400 in 0.6 of the time.
+    """Encode commands as RESP arrays. Commands of equal arity are formatted in bulk, saving 40% at 400 commands.
 
     >>> pack_all([[b"GET", b"%b"]] * MANY) == pack((b"GET", b"%b")) * MANY
     True
@@ -77,7 +76,7 @@ def pack_all(commands: list[list[bytes]]) -> bytes:
 
 
 def select(database: int) -> bytes:
-    """The fragment that makes `database` the one of the commands after it."""
+    """Return the log fragment that selects `database`."""
     return pack((b"SELECT", b"%d" % database))
 
 
@@ -130,15 +129,14 @@ def runs(data: bytes) -> Iterator[LoggedRun]:
 
 
 def unpack(data: bytes, count: int, start: int = 0) -> list[list[bytes]]:
-    """So many packed commands, which fill some bytes from `start` on: hiredis reads them as one array of arrays. Raises
-    DamagedDataError."""
+    """Decode the `count` commands in `data[start:]`, as one nested RESP array. Raises DamagedDataError."""
     reader = hiredis.Reader(notEnoughData=None)
     try:
         reader.feed(b"*%d\r\n" % count)
         reader.feed(data, start, len(data) - start)
         argvs = reader.gets()
     except hiredis.ProtocolError as error:
-        raise DamagedDataError(f"a log entry does not hold commands: {error}") from error
+        raise DamagedDataError(f"a log entry contains invalid RESP: {error}") from error
     if argvs is None:
         raise DamagedDataError("a log entry ends inside a command")
     if (
@@ -147,12 +145,12 @@ def unpack(data: bytes, count: int, start: int = 0) -> list[list[bytes]]:
         or not all(argvs)
         or not set(map(type, chain.from_iterable(argvs))) <= {bytes}
     ):
-        raise DamagedDataError("a log entry holds something that is no command")
+        raise DamagedDataError("a log entry contains a value that is not a command")
     return cast(list[list[bytes]], argvs)
 
 
 def _database(argv: list[bytes]) -> int:
-    """The number that a SELECT names."""
+    """Parse the database number of a logged SELECT."""
     if len(argv) != 2 or not argv[1].isdigit():
         raise DamagedDataError(f"a log entry selects the database {b' '.join(argv[1:])!r}")
     return int(argv[1])

@@ -1,8 +1,6 @@
-"""The witness: sees what commands change, and tells what events those are (`commands.events`).
+"""Derives keyspace events (`commands.events`) from the changes that commands make.
 
-It stands between the executor and the handlers while somebody wants to know of events, and is not there otherwise.
-
-What this leaves out: who hears of them.
+The emitter wraps command handlers and is installed only while events are needed. The node delivers them.
 """
 
 from __future__ import annotations
@@ -24,10 +22,10 @@ log = logging.getLogger("redraft.shard")
 
 
 class Witness:
-    """Sees what is executed on one keyspace."""
+    """Observes one keyspace and emits the events of each command."""
 
     def __init__(self, keyspace: Keyspace, hear: Callable[[list[Event]], None], *, sees_misses: bool) -> None:
-        """`hear` gets the events of each command that has some. `sees_misses`: keys that reads have not found too."""
+        """`hear` receives each command's events. `sees_misses` enables keymiss events."""
         self._hear = hear
         self._sees_misses = sees_misses
         self._call: Call | None = None
@@ -37,7 +35,7 @@ class Witness:
         self.follow(keyspace)
 
     def follow(self, keyspace: Keyspace) -> None:
-        """What is executed from now on is executed on this keyspace."""
+        """Start observing `keyspace`."""
         self._keyspace = keyspace
         keyspace.observe(self)
 
@@ -95,7 +93,7 @@ class Witness:
             self._hear(events)
 
     def on_write(self, database: Database, key: bytes, told: bool) -> None:
-        """A key is about to change."""
+        """Record that the current command is about to change a key."""
         call = self._call
         if call is None:
             return
@@ -112,15 +110,15 @@ class Witness:
             call.changed[place] = None
 
     def on_replace(self, number: int) -> None:
-        """There are no events of keys that go with their database (FLUSHDB, SWAPDB)."""
+        """Do nothing: FLUSHDB and SWAPDB emit no per-key events."""
 
 
 def _tell(command: Command, call: Call) -> None:
-    """Tell the events of a call. A failure here is this node's alone, so it must not change the command's reply."""
+    """Generate a call's events. A failure is local to this node, so it must not change the command's reply."""
     try:
         tell(command.events, call)
     except Exception:
-        log.exception("the events of %s with %d arguments are not told", command.name, len(call.argv) - 1)
+        log.exception("failed to generate keyspace events for %s with %d arguments", command.name, len(call.argv) - 1)
 
 
 def _missed(context: Context, keys: list[bytes]) -> list[Event]:

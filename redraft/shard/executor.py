@@ -1,19 +1,19 @@
-"""Execution of commands on a keyspace: one at a time, timed, and never letting a bug take the node down.
+"""Executes and times commands on a keyspace, and contains handler failures.
 
-Theory. A handler is deterministic, so an exception that it did not mean is the same on every replica
-of the same version: it is logged with its traceback, answered `-ERR internal error`, and the node goes on. What depends
-on the machine (no memory, the operating system, the disk) is not: it is let through, and stops the node.
+Handlers are deterministic, so an unexpected exception occurs on every replica of the same version. It is logged, the
+client gets `-ERR internal error`, and the node continues. Machine-dependent errors (memory, OS, disk) propagate and
+stop the node.
 
-Nothing that a client sends, by way of whatever node with whatever settings, stops a replica that finds it in the log:
-what cannot be executed is answered with an error, by what the log says alone. A command that this version does not know
-is no client's mistake, since the leader knew it: a replica that skipped it would differ from the others, so it stops.
+No client input can stop a replica, whatever the settings of the node that accepted it: an invalid logged command yields
+an error that depends only on the log. An unknown command does stop the replica, because the leader executed it and
+skipping it would cause divergence.
 
-Writes and reads have a context each. Both see the same keyspace; but a read draws its randomness apart from the
-entry's, since reads are executed on one replica only and must leave no trace in what later writes draw.
+Reads and writes have separate contexts over one keyspace. Reads run on only one replica, so they have their own random
+generator and cannot affect later writes.
 
-Blocked commands (`keyspace.waiters`) are served right behind the command that made their key ready, or behind its
-whole transaction, so that nobody comes between: for each key that was touched, in order, its waiters in order of
-arrival are tried again, and so for what they touch in turn. All of it follows from the log.
+Blocked commands (`keyspace.waiters`) are retried immediately after the command or transaction that touched their key.
+Keys are processed in the order touched and waiters in arrival order, including the keys that served waiters touch. The
+result depends only on the log.
 """
 
 from __future__ import annotations
@@ -100,32 +100,32 @@ class Executor:
         self.read_context.begin_reads(read_random)
         self.present = Present(self.read_context)
         self.uses: KeyspaceUses | None = None
-        """Is told which keys are used; None where no key is evicted."""
+        """Tracks key accesses for eviction; None if eviction is off."""
         self.witness: Witness | None = None
-        """Is told what is changed; None while nobody wants to hear of events."""
+        """Emits keyspace events; None while they are disabled."""
         self.slow_ns = 1 << 62
         self.counts_calls = True
-        """Whether executed commands are counted: those of this node's clients, and not what it finds in the log."""
+        """Whether to update command statistics. False while applying entries that have no local client."""
         self.on_slow: SlowCallback | None = None
         self.commands = 0
         """How many commands were counted."""
         self.peak_bytes = 0
-        """The largest size of the keys that a replay of the log would reach, as far as it was observed."""
+        """The highest observed keyspace size that a log replay would reach."""
         self.followed = 0
-        """About how many commands of clients it has applied that nobody waited for here."""
+        """Approximate number of commands applied without a local client."""
         self.errors = ErrorCounts()
-        """Errors that commands ended with."""
+        """Error replies by code."""
         self.lookups = Lookups(table)
         self.slots: SlotFigures | None = None
-        """Counts what is asked of each slot; None where nobody wants to know."""
+        """Per-slot statistics; None if disabled."""
 
     def replace_keyspace(self, keyspace: Keyspace) -> None:
-        """Execute on another keyspace from now on (it was read anew from disk)."""
+        """Switch to a keyspace reloaded from disk, keeping the current blocked commands."""
         keyspace.adopt_waiters(self.keyspace.waiters)
         self.install_keyspace(keyspace)
 
     def install_keyspace(self, keyspace: Keyspace) -> None:
-        """Execute on another keyspace from now on, with those who wait in it (a snapshot was installed)."""
+        """Switch to a keyspace that has its own blocked commands, such as one from a snapshot."""
         self.keyspace = keyspace
         self.write_context.keyspace = keyspace
         self.read_context.keyspace = keyspace
@@ -133,7 +133,7 @@ class Executor:
             self.witness.follow(keyspace)
 
     def tell_events(self, hear: Callable[[list[Event]], None] | None, *, misses: bool) -> None:
-        """Have `hear` told of the events of keys from now on, or nobody; `misses`: also of keys that no read finds."""
+        """Send keyspace events to `hear`, or disable them with None. `misses` enables keymiss events."""
         if self.witness is not None:
             self.witness.leave()
         self.witness = None if hear is None else Witness(self.keyspace, hear, sees_misses=misses)
@@ -155,7 +155,7 @@ class Executor:
         return replies
 
     def write(self, owner: object, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
-        """Execute a run of writes of the present entry; an error is returned as its reply."""
+        """Execute a run of writes in the current entry. Errors are returned as replies."""
         return self._write(command, argvs, database, [(owner, len(argvs))])
 
     def _write(self, command: Command, argvs: list[list[bytes]], database: int, takers: Takers) -> list[Reply]:
@@ -238,7 +238,7 @@ class Executor:
                         raise too_large(command)
                 replies.append(reply)
             except CommandError as error:
-                error.__traceback__ = None  # its frames would hold it in a cycle
+                error.__traceback__ = None  # avoid a reference cycle through its frames
                 replies.append(error)
                 refusals.append(error.args[0])
             except Exception as error:  # noqa: BLE001 - see the module's docstring
@@ -250,7 +250,7 @@ class Executor:
         if command.growth is not None and command.denies_oom and command.growth.basis is not Basis.RELOCATION:
             self.peak_bytes = max(self.peak_bytes, self.keyspace.memory_bytes())
         if context.waiter_token is not None and NAMES_WAITER not in command.traits:
-            context.waiter_token = None  # it was for this command, whether that had to wait or not
+            context.waiter_token = None  # the token applied only to this command, whether or not it blocked
         if self.counts_calls:
             if refusals:
                 command.failed_calls += len(refusals)
@@ -273,12 +273,12 @@ class Executor:
         return self.failed(command, [], too_large(command))
 
     def _refuse(self, command: Command, argvs: list[list[bytes]]) -> list[Reply]:
-        """Refuse commands for a database that the log has not allowed: they came from a node with other settings."""
+        """Reject commands for a database beyond the replicated limit, sent by a node with different settings."""
         error = CommandError(errors.DB_INDEX_OUT_OF_RANGE)
         return [self.failed(command, argv, error) for argv in argvs]
 
     def apply_batch(self, batch: Batch, header: EntryHeader) -> list[list[Reply]]:
-        """Execute a batch under its entry's header; the replies of each run."""
+        """Execute a batch with its entry's header and return the replies of each run."""
         self.begin(header)
         replies: list[list[Reply]] = []
         for command, argvs, database, takers in batch.items:
@@ -296,7 +296,7 @@ class Executor:
         return replies
 
     def transaction(self, owner: object, transaction: Transaction) -> list[Reply]:
-        """Execute the steps of an EXEC; its reply."""
+        """Execute a transaction and return the EXEC reply."""
         replies: list[Reply] = []
         self.enter_transaction(inside=True)
         for command, argv, database, answer in transaction.steps:
@@ -317,7 +317,7 @@ class Executor:
             self._serve()
 
     def apply_logged(self, header: EntryHeader, runs: list[LoggedRun]) -> None:
-        """Execute the writes of an entry for which nobody waits here (a follower, a restart)."""
+        """Apply an entry that has no local client, on a follower or during replay."""
         self.counts_calls = False
         self.begin(header)
         for database, argvs in runs:
@@ -330,7 +330,7 @@ class Executor:
                 token = self.write_context.waiter_token
                 replies = self.write(None, command, argvs, database)
                 if token is not None and command.blocking and not isinstance(replies[0], Waiter):
-                    # The command's client may be at this node, and the leader that it was passed on to may be lost.
+                    # The client may be connected here, and the leader it was forwarded to may have failed.
                     self.write_context.served.append((token, replies[0]))
             else:
                 for argv in argvs:
@@ -342,25 +342,24 @@ class Executor:
             return self._table.lookup_logged(argv)
         except CommandError as error:
             raise StorageError(
-                f"the log holds a command that this version does not know ({error.text}): it was written by a newer"
-                " version; start that one"
+                f"the log contains a command from a newer version ({error.text}); upgrade this node"
             ) from error
 
     def begin(self, header: EntryHeader) -> None:
-        """Execute what follows with the time and the seed of this entry."""
+        """Use this entry's timestamp and seed for the following commands."""
         self.write_context.begin(header.time_ms, header.seed)
         self.present.set_state(header.time_ms)
 
     # Blocked commands.
 
     def take_served(self) -> list[tuple[int, Reply]]:
-        """The waits that have ended since the last call: tokens and replies."""
+        """Return (token, reply) for each blocked command completed since the last call."""
         served = self.write_context.served
         self.write_context.served = []
         return served
 
     def _serve(self) -> None:
-        """Offer what was touched to those that wait for it."""
+        """Retry the commands blocked on touched keys."""
         waiters = self.keyspace.waiters
         places = deque(waiters.take_touched())
         while places:
@@ -395,7 +394,7 @@ class Executor:
             context.serving = None
 
     def failed(self, command: Command, argv: list[bytes], error: Exception) -> CommandError:
-        """The reply of a command that has raised an error. An error that depends on the machine is raised again."""
+        """Convert a handler's exception into an error reply. Machine-dependent errors are re-raised."""
         if not isinstance(error, CommandError):
             if depends_on_machine(error):
                 raise error
@@ -403,10 +402,10 @@ class Executor:
             error = CommandError(INTERNAL_ERROR)
         if self.counts_calls:
             self.count_failure(command, error)
-        return error.with_traceback(None)  # whose frames would hold it in a cycle
+        return error.with_traceback(None)  # avoid a reference cycle through its frames
 
     def count_failure(self, command: Command, error: CommandError) -> None:
-        """A command that is counted has answered an error."""
+        """Count an error reply in the command and error statistics."""
         command.failed_calls += 1
         self.errors.count(error.text)
 
@@ -421,7 +420,7 @@ def too_large(command: Command) -> CommandError:
 
 
 def depends_on_machine(error: Exception) -> bool:
-    """Whether an error must stop the node, because other replicas may not meet it."""
+    """Whether an error must stop the node because it may not occur on other replicas."""
     return isinstance(error, (MemoryError, OSError, StorageError))
 
 

@@ -1,9 +1,8 @@
-"""How often reads found their keys: keyspace_hits and keyspace_misses (Redis: db.c, lookupKey).
+"""Counts keyspace_hits and keyspace_misses (Redis: db.c, lookupKey).
 
-For most reads a reply that is not empty proves that the key exists. So a run costs one look at all its replies, and
-only for an empty one (null, 0, an empty array) is the key looked up again; the hits are the calls less the misses.
-The replies of commands with several keys, and of those that always answer something (`TTL`), prove nothing: their keys
-are always looked up. So are the keys of a write that also reads (`GETDEL`), before it is executed.
+For most reads a non-empty reply proves that the key exists. Only an empty reply (null, 0, empty array) needs a second
+lookup, and hits are calls minus misses. Keys are always looked up for multi-key commands, for commands that never reply
+empty (`TTL`), and, before execution, for writes that also read (`GETDEL`).
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from redraft.keyspace.database import Database
 
 
 class Lookups:
-    """Counts of one shard's reads since the last `reset`."""
+    """One shard's hit and miss counts since the last `reset`."""
 
     __slots__ = ("_finders", "_found", "_missed", "_missed_of_one", "_tellers")
 
@@ -26,16 +25,16 @@ class Lookups:
         every = [each for command in commands for each in (command, *command.subcommands.values())]
         self._tellers = [command for command in every if command.reply_tells]
         self._finders: dict[Command, Finder | None] = {}
-        """What finds the keys that a command looks for as reads do."""
+        """Cached functions that extract the keys each command reads."""
         self.reset()
 
     def reset(self) -> None:
-        """Start counting anew."""
+        """Reset the counters."""
         self._missed_of_one = 0
         self._found = self._missed = 0
 
     def look(self, command: Command, argvs: list[list[bytes]], replies: list[Reply], db: Database, now_ms: int) -> None:
-        """Count a run. Where each reply tells of a key that is there, nothing is to be counted."""
+        """Count the lookups of a run. The caller may skip this if every reply implies a hit."""
         if command.null_tells:
             # Only null is a miss: any other empty reply is an empty string.
             self._missed_of_one += replies.count(None)
@@ -48,7 +47,7 @@ class Lookups:
             self.look_for(command, argvs, db, now_ms)
 
     def look_for(self, command: Command, argvs: list[list[bytes]], db: Database, now_ms: int) -> None:
-        """Count the keys of a run by looking for them; for a write, before it is executed."""
+        """Count hits and misses by looking the keys up. For a write, call this before executing it."""
         if command not in self._finders:
             self._finders[command] = None if NO_LOOKUP in command.traits else maybe_finder(command)
         find = self._finders[command]
@@ -71,8 +70,7 @@ class Lookups:
 
     @staticmethod
     def hits_and_misses(of_shards: Sequence[Lookups]) -> tuple[int, int]:
-        """How many keys the reads of a node found in its shards, and how many they did not. The calls of a command are
-        counted for all of them together."""
+        """Return the node's total hits and misses. Command call counts are shared by all shards."""
         calls = sum(command.calls for command in of_shards[0]._tellers)
         missed_of_one = sum(each._missed_of_one for each in of_shards)
         hits = max(0, calls - missed_of_one) + sum(each._found for each in of_shards)

@@ -1,13 +1,13 @@
-"""What time it is for reads.
+"""The clocks that reads use for key expiry and TTLs.
 
-The state has a clock of its own, the last entry's time, which is the same on every replica and never goes back; a key
-is there or gone by it alone, for writes and for reads. A read that finds a key which is due by the leader's clock but
-not by the state's (`finds_due`) must be put behind an entry, which moves the state's clock. If the read hid the key at
-once, the next leader, whose clock may be behind, could show it again. What only tells of time (TTL) goes by the
-leader's clock, which reads never see before the state's. (The leader's clock here is what it would stamp into an entry
-now, see `state_clock`, and never its wall clock.)
+Key visibility depends only on the *replicated time*, the timestamp of the last applied entry. It is the same on every
+replica and never decreases. If a key has expired by the leader's clock but not by replicated time (`finds_due`), a read
+of it must wait for a new entry. Otherwise a later leader with a slower clock could make the key reappear.
 
-Invariant: the context of reads hides keys by the state's clock, except within `as_of`.
+Commands that only report time (TTL) use the leader's clock, clamped to at least the replicated time. The leader's clock
+is the timestamp it would assign to an entry now (`state_clock`), not its wall clock.
+
+Invariant: reads hide keys by replicated time, except within `as_of`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Present:
         self._state_ms = 0
 
     def set_state(self, time_ms: int) -> None:
-        """Set the state's time, and raise the present to it if that is behind."""
+        """Set the replicated time, and advance the current time to it if needed."""
         context = self._context
         self._state_ms = context.now_ms = time_ms
         if context.clock_ms < time_ms:
@@ -39,22 +39,22 @@ class Present:
 
     @property
     def clock_ms(self) -> int:
-        """The present, as reads tell of it."""
+        """The current time as reported by reads."""
         return self._context.clock_ms
 
     def set_clock(self, now_ms: int) -> None:
-        """Set the present by the leader's clock, but never before the state's time."""
+        """Set the current time from the leader's clock, clamped to at least the replicated time."""
         context = self._context
         context.clock_ms = max(now_ms, context.now_ms)
 
     @property
     def hides_until_ms(self) -> int:
-        """Keys whose deadline is not after this are not there for reads."""
+        """Keys with a deadline at or before this time are invisible to reads."""
         return self._context.now_ms
 
     @contextmanager
     def as_of(self, time_ms: int) -> Iterator[None]:
-        """Within this block, have reads go by another clock than the state's: they may be stale."""
+        """Expire keys by `time_ms` instead of the replicated time within this block. For stale reads only."""
         self._context.now_ms = max(time_ms, self._state_ms)
         self.set_clock(time_ms)
         try:
@@ -64,8 +64,8 @@ class Present:
             self.set_clock(0)
 
     def finds_due(self, command: Command, argvs: list[list[bytes]], database: int) -> bool:
-        """Whether reads ask for a key that is due by the leader's clock and not by the state's: an entry must come
-        first."""
+        """Whether the reads need a new entry first, because a key has expired by the leader's clock but not by
+        replicated time."""
         context = self._context
         db = context.keyspace.databases.get(database)
         if db is None:

@@ -1,24 +1,18 @@
-"""A shard on one node: a Raft group's member, the keyspace it replicates, and the batches under way.
+"""A shard replica: a Raft member, the keyspace it replicates, and its pending batches.
 
-The road of a write: the node puts it into the open `batch`; `propose` closes the batch into one log entry; Raft's Ready
-says what must be persisted; `apply_committed` executes what is committed, in log order, and returns each batch with its
-replies. On a replica where nobody waits (a follower, a restart) an entry is decoded and executed for its effect alone;
-the state is the same either way, since it depends on the entry only.
+The node adds a write to the open `batch`. `propose` turns the batch into a log entry, and Raft's Ready has it
+persisted. `apply_committed` executes committed entries in order and returns each batch with its replies. A follower or
+restarting node decodes the entry instead and reaches the same state, which depends only on the entry.
 
-Time: the leader stamps each entry with its clock (`state_clock`), and an entry whose time is before an earlier one's
-(its leader's clock was behind, and it had not applied that one yet) takes that one's. So the state has a time of its
-own, `applied.time_ms`, the same on every replica, that never goes back; `present` is what reads make of it.
+The leader timestamps each entry (`state_clock`). A timestamp is raised to that of the preceding entry if it is lower,
+which can happen after a leader change. The replicated time, `applied.time_ms`, is thus the same on every replica and
+never decreases. Reads see it through `present`.
 
-A replica that leads no more learns from its log what becomes of the batches in flight: each is executed, or another
-leader's entry stands in its place.
+A former leader learns the outcome of its in-flight batches from the log: each is either applied or overwritten.
+Sessions, reply encoding, files and flush scheduling belong to the caller.
 
-Invariants (`check`): batches in flight are above the applied index, in the order of their terms and indexes;
-`applied_index` never goes back; a batch's replies are handed out once, or its owners are told that it was not executed,
-or that this is not known.
-
-What this leaves out: sessions, encoding of replies, files (`begin_flush` is handed a writer), when to flush.
-
-The file is long because a batch's way from proposal to reply can be broken off at each step, and all must know that.
+Invariants (`check`): in-flight batches are above the applied index and ordered by term and index; the applied index
+never decreases; each batch gets exactly one outcome: executed, not executed, or unknown.
 """
 
 from __future__ import annotations
@@ -52,13 +46,13 @@ from redraft.shard.executor import Executor
 from redraft.shard.speculation import GivenUpError, Trial
 
 BATCH_BYTES = 4 * 1024 * 1024
-"""A batch that has logged this much is closed, so an entry exceeds this size by its last addition at most."""
+"""Size at which a batch is closed. An entry exceeds it by at most its last addition."""
 
 FULL_BYTES = 32 * 1024
-"""While an entry is on its way, what comes in gathers until it is this much (as Nagle's algorithm sends segments): an
-entry costs each replica a frame, a log write and an fsync whatever is in it."""
+"""While an entry is in flight, writes accumulate up to this size, as in Nagle's algorithm. Every entry costs each
+replica a frame, a log write and an fsync."""
 MOST_IN_FLIGHT = 4
-"""So many entries may be on their way at once."""
+"""Maximum number of entries in flight."""
 FEW_WRITES = 4
 """After an entry with at most this many writes, the shard proposes the next one at once. After a larger one it waits a
 moment, so that the clients that were just answered can join the next entry."""
@@ -75,39 +69,38 @@ NOT_PROPOSED = "CLUSTERDOWN the write was refused: this node leads no more"
 
 
 class AppliedPoint(msgspec.Struct, frozen=True, array_like=True):
-    """A point of the log as the state machine knows it."""
+    """The state machine's position in the log."""
 
     index: Index = Index(0)
     term: Term = Term(0)
     time_ms: int = 0
     conf: ConfState = ConfState()
-    """The group's members; none where nothing was ever said of them, and the node is alone."""
+    """The group's configuration; empty for a single node that never recorded one."""
     table_version: int = 0
-    """The version of the config table by which the members were last changed. A leader whose table is older changes
-    nothing."""
+    """The metadata version behind the last membership change. A leader with older metadata makes no changes."""
 
 
 class FlushPoint(msgspec.Struct, frozen=True, array_like=True):
-    """What an image is of: written into its meta record."""
+    """The log position and keyspace metadata stored in an image's meta record."""
 
     applied: AppliedPoint
     keyspace: KeyspaceMeta
 
 
 class Outcome(NamedTuple):
-    """A batch that was executed, or whose outcome will never be known here."""
+    """The result of a batch: executed, rejected or unknown."""
 
     batch: Batch
     replies: list[list[Reply]]
     """The replies for each item of the batch."""
     is_free: bool = False
-    """Whether nothing of it was executed, nor ever will be, so that it may be sent to another leader."""
+    """Whether the batch is certain never to execute, so it can be retried on another leader."""
 
 
 class Shard:
     """One replica of one shard.
 
-    `seeds` gives the seed of each entry's randomness while this replica leads; it need not be the same anywhere else.
+    `seeds` generates each entry's random seed while this replica leads. It need not match on other replicas.
     """
 
     def __init__(
@@ -133,21 +126,20 @@ class Shard:
         self.present.set_state(applied.time_ms)
         self._monotonic_ns = monotonic_ns
         self.tries_no_more = False
-        """Whether scripts have taken so long that no others are tried in this tick; the driver says when the tick is
-        over."""
+        """Whether scripts have used up this tick's time budget. The driver resets it after each tick."""
         self.batch = Batch()
-        """The open batch: what arrives now is put into it."""
+        """The open batch, which receives new commands."""
         self._closed: deque[Batch] = deque()
         self._in_flight: deque[Batch] = deque()
         self._writes_answered = 0
-        """How many writes the last batch had that was executed: so many clients may be about to send the next one."""
+        """Writes in the last executed batch: an estimate of how many clients are about to write again."""
         self._seeds = seeds
         self._time_ms = applied.time_ms
         self.flush: Flush | None = None
         self.first_ownership: Ownership | None = None
-        """What the shard owned when it was made; None for a shard that the cluster was founded with."""
+        """The shard's initial slot ownership; None for a shard created at bootstrap."""
         self.closed: frozenset[int] = frozenset()
-        """Slots that no commands are taken for any more, since their seal is on its way (see `keyspace.ownership`)."""
+        """Slots that accept no new commands because their seal is pending (see `keyspace.ownership`)."""
         self.logged_bytes_since_flush = 0
         self.flushed = applied.index
         """The log index of the image on disk."""
@@ -158,14 +150,14 @@ class Shard:
         return self.executor.keyspace
 
     def takes(self, slots: AbstractSet[int]) -> bool:
-        """Whether commands for some slots are taken here: all are this shard's, and none is about to leave it."""
+        """Whether the shard accepts commands for `slots`: it owns all of them and none is being sealed."""
         ownership = self.keyspace.ownership
         return slots.isdisjoint(self.closed) and (ownership is None or all(map(ownership.owns, slots)))
 
-    # Commands in.
+    # Submitting commands.
 
     def add_write(self, owner: Any, command: Command, argv: list[bytes], database: int) -> Batch:
-        """Put a write into the open batch; the batch it is in."""
+        """Add a write to the open batch and return that batch."""
         batch = self.batch
         batch.add_write(owner, command, argv, database)
         if batch.logged_bytes >= BATCH_BYTES:
@@ -173,7 +165,7 @@ class Shard:
         return batch
 
     def add_writes(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int, packed: bytes) -> Batch:
-        """Put a run of writes into the open batch, with their bytes in RESP; the batch they are in."""
+        """Add a run of writes, RESP-encoded in `packed`, to the open batch and return that batch."""
         batch = self.batch
         batch.add_writes(owner, command, argvs, database, packed)
         if batch.logged_bytes >= BATCH_BYTES:
@@ -181,7 +173,7 @@ class Shard:
         return batch
 
     def add_transaction(self, owner: Any, transaction: Transaction, argv: list[bytes], database: int) -> Batch:
-        """Put a transaction with writes into the open batch; the batch it is in."""
+        """Add a transaction with writes to the open batch and return that batch."""
         batch = self.batch
         batch.add_transaction(owner, transaction, argv, database)
         if batch.logged_bytes >= BATCH_BYTES:
@@ -189,13 +181,13 @@ class Shard:
         return batch
 
     def add_metered(self, owner: Any, command: Command, argv: list[bytes], database: int) -> None:
-        """Put a write into the open batch that is logged only if its trial shows that it fits in memory."""
+        """Add a write that is logged only if speculative execution shows that it fits in memory."""
         self.batch.add_metered(owner, command, argv, database)
         if self.batch.logged_bytes >= BATCH_BYTES:
             self._close_batch()
 
     def add_tried(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> Batch:
-        """Put a run of commands that must be tried (scripts) into the open batch; the batch they are in."""
+        """Add a run of speculative commands (scripts) to the open batch and return that batch."""
         batch = self.batch
         words = argvs[0] if len(argvs) == 1 else chain.from_iterable(argvs)
         batch.add_tried(owner, command, argvs, database, sum(map(len, words)))
@@ -208,24 +200,24 @@ class Shard:
     def add_blocking(
         self, owner: Any, named: tuple[Command, list[bytes]], command: Command, argv: list[bytes], database: int
     ) -> Batch:
-        """Put a write that may wait into the open batch, right behind the REDRAFT WAITER that names it."""
+        """Add a blocking write, preceded by the REDRAFT WAITER command that identifies it."""
         batch = self.batch
         batch.add_write(None, *named, database)
         return self.add_write(owner, command, argv, database)
 
     def end_batch(self) -> None:
-        """Have what comes from now on stand in another entry than what has come so far."""
+        """Close the open batch, so that later commands go into a new entry."""
         if self.batch.items:
             self.batch.is_early = True
             self._close_batch()
 
     def read_blocking(self, token: int, owner: Any, command: Command, argv: list[bytes], database: int) -> Reply:
-        """Execute a read that may wait."""
+        """Execute a read that may block."""
         self.executor.read_context.waiter_token = token
         return self.executor.read([(owner, 1)], command, [argv], database)[0]
 
     def add_unlogged(self, owner: Any, command: Command | Transaction, argv: list[bytes], database: int) -> Batch:
-        """Have something executed behind all writes that were added so far; the batch it is in."""
+        """Queue an unlogged command behind all pending writes and return its batch."""
         batch = self.last_batch()
         batch.add_unlogged(owner, command, argv, database)
         return batch
@@ -247,8 +239,8 @@ class Shard:
         return self.executor.read(takers, command, argvs, database)
 
     def needs_no_entry(self, command: Command, argvs: list[list[bytes]], database: int) -> bool:
-        """Whether calls of a write that `may_change_nothing` change nothing as things are, and no write is under way:
-        they are executed as reads."""
+        """Whether these calls of a `may_change_nothing` write can run as reads: they are no-ops on the current state
+        and no write is pending."""
         if self.batch.items or self._in_flight or self._closed:
             return False
         db = self.keyspace.maybe_database(database)
@@ -256,12 +248,12 @@ class Shard:
             return False
         peek = db.peek
         if (changes_nothing := command.changes_nothing) is not None:
-            # A key that is due would be removed.
+            # Deleting an expired key would be a change.
             return not db.is_due(self.present.clock_ms) and all(changes_nothing(peek, argv) for argv in argvs)
         return all(peek(argv[position]) is None for argv in argvs for position in command.key_positions(argv))
 
     def unapplied(self) -> list[Batch]:
-        """The batches whose effect is still to come, in order."""
+        """Return the unapplied batches in order."""
         return [*self._in_flight, *self._closed, self.batch]
 
     def has_applied_earlier_terms(self) -> bool:
@@ -270,21 +262,21 @@ class Shard:
         return leader is not None and self.applied.index + 1 >= leader.first_index
 
     def has_in_flight(self) -> bool:
-        """Whether the log is still to tell what becomes of some batches."""
+        """Whether any proposed batch is awaiting its outcome."""
         return bool(self._in_flight)
 
     def waits_to_try(self) -> bool:
-        """Whether there are scripts that wait until what is under way is done."""
+        """Whether any batch is awaiting speculative execution."""
         return bool(self.batch.tried) or any(batch.tried for batch in self._closed)
 
     def scripts_wait_ahead(self) -> bool:
-        """Whether there are scripts still to be tried that are of earlier entries than what comes in now."""
+        """Whether a batch ahead of the open one is awaiting speculative execution."""
         return any(batch.tried for batch in self._closed)
 
     @property
     def congested(self) -> bool:
-        """Whether no more writes should be taken: Raft has refused the last proposal for now, or the batches that wait
-        for their trial hold `BATCH_BYTES` or more."""
+        """Whether writes need backpressure: Raft deferred the last proposal, or batches awaiting speculation hold at
+        least `BATCH_BYTES`."""
         closed = self._closed
         if not closed:
             return False
@@ -293,9 +285,11 @@ class Shard:
     # Raft.
 
     def may_propose(self) -> bool:
-        """Whether `propose` would make an entry of the open batch: it holds something, and no other is under way, or
-        few are and it is full or urgent (and has no script, which must see what they do). A batch that was closed early
-        is proposed at once."""
+        """Whether `propose` has a batch to propose.
+
+        With no entry in flight, any non-empty batch qualifies. Below the in-flight limit it must be full or urgent and
+        contain no script, since a script must see all earlier writes. A batch closed early always qualifies.
+        """
         if self._closed and self._closed[0].is_early:
             return True
         if not self._in_flight:
@@ -305,8 +299,7 @@ class Shard:
         return len(self._in_flight) < MOST_IN_FLIGHT and (self.batch.logged_bytes >= FULL_BYTES or self.batch.is_urgent)
 
     def expects_more(self) -> bool:
-        """Whether the open batch should wait a moment, since those who were answered last have not all sent more; only
-        where an entry goes to other replicas."""
+        """Whether to delay the open batch briefly for the clients just answered. Never true for a single voter."""
         return (
             self._writes_answered > max(FEW_WRITES, self.batch.writes)
             and not self._in_flight
@@ -314,16 +307,17 @@ class Shard:
         )
 
     def has_writes(self) -> bool:
-        """Whether writes were gathered or are under way: once they are answered, others are likely to follow."""
+        """Whether writes are queued or in flight, which suggests that more will follow."""
         return bool(self._in_flight or self.batch.items)
 
     def propose(self, now_ms: int, *, everything: bool = False) -> list[Outcome]:
-        """Make entries of the closed batches, and of the open one if `may_propose` or `everything` says so. Returns
-        what could be answered at once: batches without writes, and batches that Raft refused (with the error as every
-        reply)."""
+        """Propose the closed batches, and the open one if `may_propose` or `everything` is true.
+
+        Return the immediate outcomes: batches without writes, and rejected batches with the error as every reply.
+        """
         outcomes: list[Outcome] = []
-        # The open batch is closed when no other is left: else one that waits for its scripts' turn would always be
-        # followed by another, and whoever watches keys would fail for as long as scripts come.
+        # Close the open batch only when no other is queued. Otherwise a steady stream of scripts would always keep a
+        # batch queued, and every WATCH would fail.
         while self._closed or (self.batch.items and (everything or self.may_propose())):
             if not self._closed:
                 self._close_batch()
@@ -362,8 +356,7 @@ class Shard:
         return outcomes
 
     def _encode(self, batch: Batch, *, has_turns: bool) -> bytes:
-        """The data of a batch's entry; empty where its scripts have written nothing, and it needs none. Raises
-        GivenUpError."""
+        """Encode a batch's entry, or return b"" if its scripts wrote nothing and it needs none. Raises GivenUpError."""
         seed = self._seeds.getrandbits(64)
         batch.expire(self._time_ms)
         if not batch.tried:
@@ -376,11 +369,11 @@ class Shard:
         return batch.data
 
     def _falls_due(self) -> bool:
-        """Whether there is a key that is due by the time of the next entry, and not yet by the state's."""
+        """Whether any key expires between the replicated time and the next entry's timestamp."""
         return any(each.falls_due(self.applied.time_ms, self._time_ms) for each in self.keyspace.databases.values())
 
     def apply_committed(self, ready: Ready) -> list[Outcome]:
-        """Execute the committed entries of a Ready, in log order; the batches that were waiting for them."""
+        """Apply a Ready's committed entries in order and return the outcomes of local batches."""
         outcomes: list[Outcome] = []
         conf, time_ms, table_version = self.applied.conf, self.applied.time_ms, self.applied.table_version
         for committed in ready.committed:
@@ -405,7 +398,7 @@ class Shard:
         return outcomes
 
     def refuse_gathered(self) -> list[Outcome]:
-        """This replica leads no more: refuse what Raft has not taken. What becomes of the rest, the log tells."""
+        """Reject all unproposed batches after losing leadership. The log decides the outcome of the others."""
         if self.batch.items:
             self._close_batch()
         outcomes = [_refused(batch, NOT_PROPOSED, is_free=True) for batch in self._closed]
@@ -413,8 +406,7 @@ class Shard:
         return outcomes
 
     def fail_in_flight(self, term: Term) -> list[Outcome]:
-        """Give up on the batches that were proposed in a term or before it: the log does not tell in time what
-        becomes of them."""
+        """Time out the batches proposed in `term` or earlier, with an unknown outcome."""
         outcomes: list[Outcome] = []
         while self._in_flight and (self._in_flight[0].term or 0) <= term:
             outcomes.append(_refused(self._in_flight.popleft(), UNKNOWN_OUTCOME))
@@ -431,8 +423,8 @@ class Shard:
         return Outcome(batch, replies)
 
     def _overtaken_by(self, committed: Entry) -> list[Outcome]:
-        """The batches that will not be executed any more. If another leader's entry stands in the place of one, neither
-        that nor those behind it in the same term can ever be committed."""
+        """Fail the in-flight batches that `committed` supersedes. Once a batch is overwritten, neither it nor later
+        batches of its term can commit."""
         outcomes: list[Outcome] = []
         displaced: Term | None = None
         while self._in_flight:
@@ -452,7 +444,7 @@ class Shard:
     # The image.
 
     def begin_flush(self, writer: RecordWriter) -> FlushPoint:
-        """Start writing the keyspace as of now to `writer`; `flush.step` does the work. Returns what it will be of."""
+        """Start flushing the current keyspace to `writer` and return the flush point. `flush.step` does the work."""
         assert self.flush is None, "one flush at a time"
         if self._table.level >= SLOTS_IN_IMAGES:
             self.keyspace.put_slots_into_image(is_empty=not self.flushed)
@@ -462,19 +454,19 @@ class Shard:
         return point
 
     def break_off_flush(self) -> None:
-        """The flush under way is not wanted any more, and the next one writes everything: its image is a new one."""
+        """Abort any running flush and mark all keys dirty, so that the next flush fills a new image."""
         if self.flush is not None:
             self.keyspace.end_flush()
             self.flush = None
         self.keyspace.dirty_all()
 
     def end_flush(self, point: FlushPoint) -> None:
-        """The image of `point` is durable."""
+        """Record that the flush at `point` is durable."""
         self.flush = None
         self.flushed = point.applied.index
 
     def install(self, keyspace: Keyspace, applied: AppliedPoint) -> None:
-        """A snapshot takes the place of everything that is here; what is under way in the old state is over."""
+        """Replace the state with a snapshot and abandon any running flush."""
         old = self.keyspace
         if self.flush is not None:
             old.end_flush()
@@ -488,13 +480,13 @@ class Shard:
         self.logged_bytes_since_flush = 0
 
     def clear(self) -> None:
-        """This replica was taken out of the group, and its log begins anew: let go of everything."""
+        """Discard all state after this replica was removed from the group."""
         keyspace = Keyspace()
         keyspace.ownership = self.first_ownership
         self.install(keyspace, AppliedPoint(conf=OUTSIDE))
         self.raft.begin_anew()
 
-    # Looking in.
+    # Inspection.
 
     @property
     def is_held(self) -> bool:

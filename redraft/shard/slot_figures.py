@@ -1,8 +1,8 @@
-"""What clients have asked of each slot, in CPU and bytes, for CLUSTER SLOT-STATS.
+"""Per-slot CPU and network statistics for CLUSTER SLOT-STATS.
 
-It is counted where commands are executed, and only while `cluster-slot-stats-enabled` says so: replies are encoded once
-more to be measured. A command counts for the slot of its first key. What a node executes because it stands in the log,
-and no client of its own or of another node waits for it, counts nowhere.
+They are collected only with `cluster-slot-stats-enabled`, because measuring a reply encodes it a second time. A command
+is charged to its first key's slot on the node that executes it for a client. Applying replicated entries is not
+counted.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ class SlotFigure(msgspec.Struct):
 
 
 class SlotFigures:
-    """The figures of one shard's slots since counting began."""
+    """Statistics for all slots of one shard."""
 
     def __init__(self) -> None:
         self.by_slot: dict[int, SlotFigure] = {}
 
     def note(self, command: Command, argvs: Sequence[list[bytes]], took_ns: int, replies: Sequence[Reply]) -> None:
-        """A run of commands was executed, and has taken so long."""
+        """Record a run of commands that took `took_ns` in total."""
         if command.internal:
             return
         for argv, reply in zip(argvs, replies, strict=True):

@@ -1,36 +1,27 @@
-"""Scripts: the leader executes them on trial, and what they wrote is logged.
+"""Speculative execution: the leader runs scripts first and replicates their effects.
 
-Theory. What a script does is known when it has been executed, and not before. Every replica could execute it; but then
-each would need the same interpreter with the same limits, and one that runs too long or out of memory would do so
-everywhere. So only its *effects* are logged, the writes that it called (as Redis does since 7.0), and each replica
-executes them as a transaction.
+Running a script on every replica would require identical interpreters and limits, and a runaway script would affect
+them all. As in Redis 7, only a script's *effects*, the writes it called, are logged, and each replica applies them as a
+transaction. Consecutive scripts with one write each are logged as an ordinary run.
 
-A trial needs the very state in which its entry will be executed. So a batch that holds a script is proposed when
-nothing is under way, and all of it up to its last script is executed on trial, under the time and the seed that its
-entry will have; then everything is put back (`keyspace.undo_log`). Writes that depend on chance or on the time come out
-the same when the effects are executed *in earnest*, after the commit: the same writes draw the same random numbers in
-the same order. Reads have a generator of their own. A write that changed nothing and drew nothing is no effect.
+Speculation needs exactly the state that the entry will be applied to. A batch with scripts therefore waits until no
+entry is in flight. It runs up to its last script with the entry's timestamp and seed, and is then rolled back
+(`keyspace.undo_log`). Random and time-dependent writes give the same result after commit, because the same writes
+consume the same random numbers in the same order. Reads have a separate generator. A write that changes nothing and
+consumes no randomness is not logged.
 
-The answer of a script is the one that it gave on trial; its client gets it when the effects have been executed. A batch
-whose scripts wrote nothing needs no entry.
+The client gets the reply from the speculative run once the effects are applied. A batch whose scripts wrote nothing
+needs no entry.
 
-Scripts that wrote once each, one behind the other, are logged and executed like any run of writes.
+* A blind write (`Command.blind_argc`) has a known reply, so it runs speculatively only if something reads the keyspace
+  afterwards. Trailing blind writes are neither executed nor undone.
+* Script time is charged to each owner. The node may defer the remaining calls of an owner that has used up its time
+  slice (`node.clients.scheduler`).
+* Writes are sized before execution and rejected if they do not fit in memory (`speculation_meter`). An ordinary write
+  or transaction that might not fit is speculated for this reason alone, and is called *metered*.
+* Shutdown may abort a long script. Its whole batch is then discarded, so an interrupted script has no effect.
 
-The reply of a blind write (`Command.blind_argc`) is known beforehand. So the trial executes it only when something
-looks at the keyspace afterwards; blind writes at the end of a trial are neither done nor undone.
-
-How long a script takes is known only afterwards, too. So the trial counts the time of each owner, and the node may take
-the later calls of one whose turn is over out of the batch (`node.clients.scheduler`).
-
-Writes are measured before they are executed, and refused if they do not fit in memory (`trial_meter`). An ordinary
-write or transaction that may not fit is tried for that reason alone; it is called *metered*.
-
-A node that stops may end a script that takes long. Then nothing is executed of its batch: a script is done whole, as
-far as it goes by itself, or not at all.
-
-What this leaves out: the language of the scripts. A tried command's handler gets the `Trial` as its context.
-
-The file is long because what a script calls, and how its batch is tried, change the same state.
+This module knows nothing about Lua. A speculative command's handler receives the `Trial` as its context.
 """
 
 from __future__ import annotations
@@ -61,33 +52,35 @@ from redraft.shard.speculation_meter import Quota, TrialMeter
 from redraft.shard.used_keys import note
 
 BULK = 100
-"""How many calls a bulk form is given at once."""
+"""Maximum calls passed to a bulk handler at once."""
 
 
 class GivenUpError(Exception):
-    """The node stops, and waits for no script any more."""
+    """Speculative execution was aborted because the node is shutting down."""
 
 
 class Surroundings(Protocol):
-    """What surrounds the shard: the node."""
+    """The node services that speculative execution needs."""
 
     @property
     def gives_up(self) -> bool:
-        """Whether it stops, and waits for no script any more."""
+        """Whether the node is shutting down and running scripts must be aborted."""
 
     def answer(self, command: Command, argv: list[bytes]) -> Reply:
-        """Execute a command of the node."""
+        """Execute a node-level command, such as PUBLISH."""
 
     def on_tried(self, batch: Batch) -> None:
-        """The batch's trial is over, and has shown which keys it will change."""
+        """Called after speculation, when the keys that `batch` will change are known."""
 
     def end_turn(self, owner: object, spent_ns: int, take_out: Callable[[], list[list[bytes]]]) -> bool:
-        """The scripts of an owner have taken so long. Returns whether its turn is over; then the node may have called
-        `take_out`, which takes its later calls out of the batch, and returns them."""
+        """Charge `spent_ns` of script time to `owner` and return whether its time slice is used up.
+
+        If it is, the node may call `take_out` to remove the owner's remaining calls from the batch.
+        """
 
 
 class TrialContext(Context):
-    """The context of writes on trial, which counts how often they draw random numbers."""
+    """The context of speculative writes. It counts uses of the random generator."""
 
     __slots__ = ("draws",)
 
@@ -97,43 +90,43 @@ class TrialContext(Context):
 
     @property
     def random(self) -> Random:
-        """The entry's random generator, the same on every replica. Asking for it counts as drawing from it."""
+        """The entry's random generator, identical on every replica. Each access counts as a use."""
         self.draws += 1
         return super().random
 
 
 class _TriedRun(msgspec.Struct):
-    """A run of scripts while it is tried."""
+    """The state of a run of scripts during speculation."""
 
     database: int
     waiters: Sized
-    """Those who wait for elements: they are served between two scripts."""
+    """The blocked commands, which are served between scripts."""
     started_ns: int
-    """When the last call began whose start is known."""
+    """The most recent known start time of a call."""
     position: int = 0
-    """Which call is executed now."""
+    """Index of the current call in the run."""
     replies: list[Reply] = []
     effects: list[list[Effect]] = []
 
 
 class Trial:
-    """Executes scripts on trial; it is also the context that their handlers get."""
+    """Executes batches speculatively and serves as the context for script handlers."""
 
     def __init__(self, earnest: Executor, table: CommandTable, monotonic_ns: Callable[[], int], reads: Random) -> None:
-        """`earnest` executes what is committed; `reads` is what reads draw from."""
+        """`earnest` is the executor for committed entries, and `reads` the random generator for reads."""
         self.table = table
         self.compares = False
-        """Whether a write must answer in earnest as it did on trial; for tests."""
+        """For tests: assert that each applied write returns the same reply as during speculation."""
         self.database = 0
         """The database that the script has selected."""
         self.surroundings: Any = None
-        """What surrounds the shard: has the methods of `Surroundings`, and those that tried commands need."""
+        """The node services: `Surroundings` plus whatever the speculative commands need."""
         self.quota: Quota | None = None
         """The node's memory limits."""
         self._meter: TrialMeter
         self._header: entry.EntryHeader
         self._parts: dict[int, list[Part]] = {}
-        """What is logged for the items that were tried so far, by position."""
+        """The effects to log for each item speculated so far, by item index."""
         self._monotonic_ns = monotonic_ns
         self._earnest = earnest
         self._executor = Executor(earnest.keyspace, table, monotonic_ns, reads)
@@ -146,21 +139,21 @@ class Trial:
         self._blind: list[Effect] = []
         """Blind writes that are not executed yet."""
         self._spent_ns: dict[object, int] = {}
-        """What the scripts of each owner have taken in this trial."""
+        """Script time used by each owner in this batch."""
         self._uncharged_ns = 0
-        """What scripts have taken since an owner was last charged."""
+        """Script time not yet charged to an owner."""
         self._seed: int | None = None
-        """The last trial's seed for `math.random`, until a script has drawn by it."""
+        """This batch's seed for `math.random`, until a script takes it."""
 
     def take_seed(self) -> int | None:
-        """The seed by which the scripts of an entry draw, 32 bits of the entry's own; None when asked again."""
+        """Return 32 bits of the entry's seed for its scripts, or None if already taken."""
         seed, self._seed = self._seed, None
         return seed
 
-    # A batch.
+    # Speculating a batch.
 
     def hold(self, batch: Batch, time_ms: int, seed: int, *, has_turns: bool) -> None:
-        """Execute a batch on trial, and complete what is to be logged of it. `has_turns`: calls may be left for a later
+        """Execute a batch speculatively and fill in its log fragments. `has_turns` allows deferring calls to a later
         batch. Raises GivenUpError."""
         executor = self._executor
         executor.install_keyspace(self._earnest.keyspace)
@@ -185,7 +178,7 @@ class Trial:
                     elif isinstance(command, Transaction):
                         parts = self._transaction_parts(command, batch, position)
                     elif isinstance(command, Repetition):
-                        parts = []  # all its calls were taken out
+                        parts = []  # all its calls were deferred
                     elif not command.tried:
                         parts = self._metered(command, batch, position)
                     else:
@@ -213,7 +206,7 @@ class Trial:
         self.surroundings.on_tried(batch)
 
     def _execute_ordinary(self, run: Run) -> None:
-        """Execute the writes of an item that is logged as it came."""
+        """Execute the writes of an item that is logged verbatim."""
         command = run.command
         if isinstance(command, Transaction):
             self._executor.transaction(None, Transaction([step for step in command.steps if step.command]))
@@ -221,7 +214,7 @@ class Trial:
             self._executor.write(None, command, run.argvs, run.database)
 
     def _roll_back_to(self, batch: Batch, item: int) -> None:
-        """Discard what an item has written: undo the whole trial, and repeat the writes of the items before it."""
+        """Discard an item's writes by rolling back the whole batch and replaying the earlier items."""
         executor = self._executor
         executor.enter_transaction(inside=False)
         self._undo.undo()
@@ -252,7 +245,7 @@ class Trial:
         return [Part([Effect(command, argvs[0], database)], is_run=True)]
 
     def _transaction_parts(self, transaction: Transaction, batch: Batch, item: int) -> list[Part]:
-        """Try a transaction. Returns what is logged for it: nothing if it is metered and does not fit."""
+        """Speculate a transaction and return the effects to log: none if it is metered and does not fit."""
         self._meter.begin_call()
         meter = copy(self._meter)
         try:
@@ -274,13 +267,13 @@ class Trial:
         return []
 
     def _is_spoiled(self, transaction: Transaction, time_ms: int) -> bool:
-        """Whether a key that a transaction relies on was changed before it, or is over."""
+        """Whether a watched key has expired or was modified earlier in the batch."""
         return transaction.until_ms <= time_ms or any(map(self._undo.has_touched, transaction.watched))
 
     def _scripts(
         self, command: Command, batch: Batch, item: int, *, has_turns: bool
     ) -> tuple[list[list[Effect]], list[Reply]]:
-        """Execute a run of scripts; their effects, script by script, and their replies."""
+        """Execute a run of scripts and return each script's effects and reply."""
         _, argvs, database, takers = batch.items[item]
         first_ns = self._monotonic_ns()
         run = self._run = _TriedRun(database, self.keyspace.waiters.by_place, first_ns)
@@ -310,21 +303,21 @@ class Trial:
         return run.effects, replies
 
     def _charge(self, owner: object, batch: Batch, item: int, position: int) -> None:
-        """Charge the last millisecond or so to the owner of the call that has just ended; `item` and `position` name
-        the next call. To find the owner of each call would take longer than most calls do."""
+        """Charge about the last millisecond to the owner of the latest call; `item` and `position` locate the next
+        call. Exact accounting would cost more than most calls do."""
         spent_ns = self._spent_ns.pop(owner, 0) + self._uncharged_ns
         self._uncharged_ns = 0
         if not self.surroundings.end_turn(owner, spent_ns, partial(batch.take_out, owner, item, position)):
             self._spent_ns[owner] = spent_ns
 
     def _attempt_some(self, command: Command, argvs: list[list[bytes]]) -> list[Reply] | None:
-        """Execute the leading calls by their command's bulk form, and return their replies; None if it does not
+        """Execute a prefix of the calls with the command's bulk handler. Return their replies, or None if it does not
         apply."""
         assert command.run is not None
         try:
             replies = command.run(self, argvs) if len(argvs) > 1 else None
         except Exception as error:  # noqa: BLE001 - see the module `shard.executor`
-            begun = self._run.position + 1 - len(self._run.replies)  # none that has done something is executed again
+            begun = self._run.position + 1 - len(self._run.replies)  # never rerun a call that had effects
             return [self._executor.failed(command, argvs[0], error)] * begun
         if replies and isinstance(replies[-1], BaseException):
             if not isinstance(replies[-1], Exception):
@@ -333,8 +326,8 @@ class Trial:
         return replies
 
     def begin_call(self, position: int) -> None:
-        """End one call of a run, and begin another. A bulk form calls this before any call but its first uses the
-        trial; `position` is that call's place among the calls that the bulk form was given."""
+        """Start the next call of a run. A bulk handler must do this before any call but its first uses this context;
+        `position` is that call's index in the handler's input."""
         run = self._run
         if run.waiters:
             self.catch_up()
@@ -347,8 +340,8 @@ class Trial:
         run.effects.append(self._effects)
 
     def on_last_call(self, began_ns: int) -> None:
-        """A bulk form reports when its last call began. It begins no call once it has run for `RUN_NS`, so no earlier
-        call was slow."""
+        """Record when a bulk handler's last call began. It starts no call after `RUN_NS`, so only the last can be
+        slow."""
         self._run.started_ns = began_ns
 
     def _tell_slow(self, owner: object, command: Command, argv: list[bytes], took_ns: int) -> None:
@@ -356,7 +349,7 @@ class Trial:
             self._earnest.on_slow(owner, command, argv, took_ns)
 
     def _count(self, command: Command, argvs: list[list[bytes]], replies: list[Reply], took_ns: int) -> None:
-        """Clients' scripts were executed: count them here, since in earnest only their effects are."""
+        """Update command statistics for scripts here, since only their effects run after commit."""
         calls = len(argvs)
         command.calls += calls
         command.nanoseconds += took_ns
@@ -368,7 +361,7 @@ class Trial:
             self._earnest.slots.note(command, argvs, took_ns, replies)
 
     def _transaction(self, transaction: Transaction, owner: object) -> list[Effect]:
-        """Execute a transaction on trial, and put what its tried commands did in their place; all that it wrote."""
+        """Speculate a transaction, replace its script steps with their effects, and return all its writes."""
         executor, steps = self._executor, transaction.steps
         effects: list[Effect] = []
         executor.enter_transaction(inside=True)
@@ -398,16 +391,16 @@ class Trial:
         return effects
 
     def _note_uses(self, command: Command, argvs: list[list[bytes]], database: int) -> None:
-        """Record the keys that scripts were given as used: no entry shows the keys that they only read."""
+        """Record an access to the scripts' declared keys, since the log does not show keys they only read."""
         if self._earnest.uses is not None:
             context = self._executor.read_context
             context.select(database)
             note(self._earnest.uses, context, command, argvs)
 
-    # In earnest.
+    # Applying effects after commit.
 
     def _repeat(self, parts: list[Part], replies: list[Reply]) -> list[Reply]:
-        """Execute the effects of scripts in earnest, on no client's behalf; return the replies of the scripts."""
+        """Apply committed script effects and return the scripts' saved replies."""
         earnest = self._earnest
         for effects, is_run in parts:
             if is_run:
@@ -433,16 +426,16 @@ class Trial:
             for effect, reply in zip(effects, replies, strict=True):
                 assert encode(reply, 3) == effect.reply, (effect, reply)
 
-    # For scripts.
+    # Interface for script handlers.
 
     @property
     def time_ms(self) -> int:
-        """The time of the entry; it stands still while a script runs."""
+        """The entry's timestamp, which is constant while a script runs."""
         return self._context.now_ms
 
     @property
     def keyspace(self) -> Keyspace:
-        """The keyspace with what was done on trial so far, but for blind writes since `catch_up`."""
+        """The speculative keyspace, excluding blind writes since the last `catch_up`."""
         return self._earnest.keyspace
 
     def has_written(self) -> bool:
@@ -450,7 +443,7 @@ class Trial:
         return any(effect.command.kind is Kind.DATA_WRITE and not effect.command.internal for effect in self._effects)
 
     def select(self, number: bytes) -> None:
-        """Have the script's next commands be of another database. Raises CommandError."""
+        """Select the database for the script's following commands. Raises CommandError."""
         self.database = parse.database_number(number, self.keyspace.limit)
 
     def record(self, argv: list[bytes]) -> None:
@@ -461,7 +454,7 @@ class Trial:
         self._effects.append(Effect(command, argv, self.database, encode(reply, 3)))
 
     def attempt(self, command: Command, argv: list[bytes]) -> Reply:
-        """Execute a tried command; its reply, an error included."""
+        """Execute a speculative command and return its reply or error."""
         assert command.handler is not None
         try:
             return command.handler(self, argv)
@@ -478,12 +471,12 @@ class Trial:
         return reply
 
     def put_off(self, command: Command, argv: list[bytes]) -> None:
-        """Put off a command of the node (PUBLISH) until the script's writes are committed: it may announce them."""
+        """Defer a node command (PUBLISH) until the script's writes commit, since it may announce them."""
         self._meter.charge_effect(command, argv)
         self._effects.append(Effect(command, argv, self.database))
 
     def read(self, command: Command, argv: list[bytes]) -> Reply:
-        """Execute a read of a script, whose arity was checked; its reply, an error included."""
+        """Execute a script's read and return its reply or error. The caller has checked the arity."""
         if self._blind:
             self.catch_up()
         context = self._executor.read_context
@@ -497,7 +490,7 @@ class Trial:
         return reply
 
     def write(self, command: Command, argv: list[bytes]) -> Reply:
-        """Execute a write of a script, whose arity was checked; its reply, an error included."""
+        """Execute a script's write and return its reply or error. The caller has checked the arity."""
         if self._blind:
             self.catch_up()
         context, undo, database = self._context, self._undo, self.database
@@ -532,8 +525,8 @@ class Trial:
         return OK
 
     def write_each_blindly(self, command: Command, argvs: list[list[bytes]]) -> None:
-        """Record one blind write for each of several consecutive calls. The last belongs to the call that has just
-        begun; each of the others is all that an earlier call has done."""
+        """Record one blind write for each of several consecutive calls. The last belongs to the current call; each
+        other is the only effect of an earlier call."""
         database = self.database
         effects = [Effect(command, argv, database, ENCODED_OK) for argv in argvs]
         self._blind += effects
@@ -541,7 +534,7 @@ class Trial:
         self._run.effects[-1:-1] = [[effect] for effect in effects]
 
     def catch_up(self) -> None:
-        """Execute the blind writes: something is about to look at the keyspace."""
+        """Execute the pending blind writes before the keyspace is read."""
         for effect in self._blind:
             self._context.select(effect.database)
             effect.command.handler(self._context, effect.argv)  # type: ignore[misc]

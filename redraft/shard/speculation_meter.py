@@ -44,7 +44,7 @@ class TrialMeter:
     def __init__(self, quota: Quota | None, batch: Batch) -> None:
         self._quota = quota
         self._grown_bytes = batch.reserved_bytes
-        self._effect_bytes = -batch.logged_bytes  # what the requests brought along is no amplification
+        self._effect_bytes = -batch.logged_bytes  # bytes sent by clients are not amplification
         self._check_at = UNCHECKED_BYTES
         self._unchecked_bytes = 0
 

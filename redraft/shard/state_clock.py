@@ -1,57 +1,54 @@
-"""The clock of a shard's state: what its leader stamps into entries, and what every replica expects it to stamp next.
+"""The replicated clock: the source of a leader's entry timestamps, tracked by every replica.
 
-Theory. A wall clock is right in the long run, and may jump at any moment; a monotonic clock has the right pace, and
-knows no date. So the state's time is monotonic time plus an offset: it goes on at the pace of real time whatever wall
-clocks do, and only the offset is changed:
+Wall clocks can jump and monotonic clocks have no date, so this clock is monotonic time plus an offset. The offset
+changes in four ways:
 
-* *heard*. A follower keeps the offset at which its clock shows the time that its leader reports. A report is never
-  early, except by the drift of two clocks, and may be late by any time; so a report that is ahead of what was expected
-  counts at once, and one that is behind moves the expectation no faster than clocks may drift. The error that remains
-  is the shortest recent delay. So whoever leads next goes on where the last leader stood, without a leap or a stall.
-* *drawn*. The leader moves the offset towards what a majority's wall clocks say (`node.replica.shard_clock`), by no more than
-  `DRAWN_PPM` of the time that passes: a time to live of up to a thousand seconds is right within a second also while
-  it is drawn, and a longer one within a thousandth of itself.
-* *raised*. A replica raises it to the time of an entry that was applied, which is never ahead of its leader's clock.
-* *set*. This is a leap, made only when no replica has the clock running; `node.replica.shard_clock` says who sets it, and when.
+* Tracking. A follower follows the time its leader reports. Reports can be arbitrarily late, but early only by clock
+  drift. So a report ahead of the estimate is adopted at once, and one behind it moves the estimate no faster than
+  clocks can drift. The remaining error is the shortest recent delay, and a new leader continues without a jump or
+  stall.
+* Slewing. The leader moves toward the majority's wall clocks (`node.replica.shard_clock`) by at most `DRAWN_PPM` of
+  elapsed time. TTLs stay accurate to 0.1% meanwhile: one second in a thousand.
+* Raising. A replica advances to the timestamp of an applied entry, which is never ahead of the leader's clock.
+* Stepping. The clock is set outright only when no replica has it running (see `node.replica.shard_clock`).
 
-A leader's time never goes back: where it is drawn back, it goes more slowly. A follower's expectation may.
+A leader's clock never goes backward; slewing back only slows it. A follower's estimate may go backward.
 
-All arguments are nanoseconds, `now_ns` on the monotonic clock of the process. What this leaves out: who leads, and
-what wall clocks say.
+All arguments are in nanoseconds, and `now_ns` is the process's monotonic time.
 """
 
 from __future__ import annotations
 
 MS = 1_000_000
 DRAWN_PPM = 1000
-"""How much faster or slower than real time a leader lets the state's time go."""
+"""Maximum slew rate, in parts per million."""
 
 
 class FollowedClock:
-    """A clock of another node, as this one reckons it from what it was told."""
+    """An estimate of another node's clock, based on its reports."""
 
     __slots__ = ("_looked_ns", "_offset_ns", "is_set")
 
     def __init__(self) -> None:
         self.is_set = False
-        """Whether anything is known of it."""
+        """Whether the clock has been initialized."""
         self._offset_ns = 0
-        """How much it is ahead of this node's monotonic clock."""
+        """Offset from this node's monotonic clock."""
         self._looked_ns = 0
-        """When it was last heard of or corrected."""
+        """Monotonic time of the last report or adjustment."""
 
     def read_ns(self, now_ns: int) -> int:
-        """What it shows now."""
+        """Return the clock's time at monotonic time `now_ns`."""
         return now_ns + self._offset_ns
 
     def set(self, time_ns: int, now_ns: int) -> None:
-        """Set it to this time, whatever it showed before."""
+        """Step the clock to `time_ns`."""
         self._offset_ns = time_ns - now_ns
         self._looked_ns = now_ns
         self.is_set = True
 
     def on_word(self, time_ns: int, now_ns: int) -> None:
-        """The other node has told what its clock showed a moment ago."""
+        """Update the estimate with a time that the other node reported."""
         ahead_ns = time_ns - now_ns - self._offset_ns
         if not self.is_set or ahead_ns >= 0:
             self.set(time_ns, now_ns)
@@ -59,20 +56,20 @@ class FollowedClock:
         self._offset_ns += max(ahead_ns, -2 * self._most_ns(now_ns))
 
     def _most_ns(self, now_ns: int) -> int:
-        """By how much it may be corrected for the time since it was last looked at."""
+        """Return the adjustment allowed for the time since the last one, and restart that interval."""
         passed_ns, self._looked_ns = now_ns - self._looked_ns, now_ns
         return passed_ns * DRAWN_PPM // 1_000_000
 
 
 class StateClock(FollowedClock):
-    """The clock of a shard's state, on one replica."""
+    """One replica's copy of a shard's replicated clock."""
 
     __slots__ = ("_least_ns",)
 
     def __init__(self) -> None:
         super().__init__()
         self._least_ns = 0
-        """The time that it showed when it was last corrected: it never shows an earlier one."""
+        """Lower bound that keeps readings monotonic while slewing backward."""
 
     def set(self, time_ns: int, now_ns: int) -> None:
         super().set(time_ns, now_ns)

@@ -1,4 +1,4 @@
-"""Which keys commands use, for the policy by which keys are evicted (`keyspace.usage`)."""
+"""Records key accesses for the eviction policy (`keyspace.usage`)."""
 
 from __future__ import annotations
 

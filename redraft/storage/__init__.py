@@ -1,5 +1,4 @@
-"""RocksDB and the data directory: the only floor that imports rocksdict.
+"""RocksDB storage: the Raft logs (`log_store`), shard images (`image`) and the data directory (`directory`).
 
-Here live the log of all groups (`log_store`), a shard's image (`image`), the directory and its lock (`directory`). Here
-may not live: what an entry or a record means.
+Only this package imports rocksdict. It treats the contents of entries and records as opaque.
 """

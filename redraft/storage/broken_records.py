@@ -1,14 +1,12 @@
-"""Records of RocksDB's write-ahead log that damage has broken in the middle, for `salvage`.
+"""Makes RocksDB skip partly corrupt write-ahead log records, for `salvage`.
 
-Such a file has blocks of 32 KB. A record that does not fit into its block is written in fragments: a first one, which
-ends its block, perhaps middle ones, and a last one. RocksDB can skip the rest of a block behind a damaged fragment. But
-if it had read the first fragment of that record, in a file that may be recycled, it takes the next record in fragments
-for corrupted ("Write batch content corrupted"), and opens nothing. So the first fragment is spoiled too, and RocksDB
-skips the record as a whole.
+The log has 32 KB blocks, and a record that spans blocks has first, middle and last fragments. RocksDB can skip the rest
+of a block after a corrupt fragment. But in a recyclable file, if it has already read the record's first fragment, it
+fails on the next fragmented record ("Write batch content corrupted") and does not open. Invalidating the first fragment
+too makes it skip the whole record.
 
-Two kinds of blocks count as damaged although their checksums are right: one that a recycled file still has from its
-former use, because a write was lost, and one that was written to the wrong place. The sequence numbers of the latter
-are out of order, and RocksDB reads nothing behind a number that goes back.
+Two kinds of block are corrupt despite valid checksums: a stale block that a lost write left in a recycled file, and a
+misdirected write. The latter has out-of-order sequence numbers, and RocksDB stops reading when they decrease.
 
 Source: RocksDB's `db/log_format.h` and `db/log_reader.cc`.
 """
@@ -24,8 +22,8 @@ from redraft.storage.wal import BLOCK_BYTES, FIRST, LAST, MIDDLE, Fragment
 
 
 def spoil_broken_records(path: Path) -> None:
-    """Spoil the misplaced blocks of a log file, and the first fragment of each record whose later ones are damaged or
-    belong to another record. Raises OSError."""
+    """Invalidate a WAL file's misplaced blocks, and the first fragment of each record whose later fragments are corrupt
+    or belong to another record. Raises OSError."""
     data, file_number = bytearray(path.read_bytes()), int(path.stem)
     for offset in _misplaced_blocks(wal.fragments(bytes(data), file_number)):
         data[offset] ^= 1
@@ -35,7 +33,7 @@ def spoil_broken_records(path: Path) -> None:
 
 
 def _broken_records(fragments: Iterable[Fragment]) -> Iterator[int]:
-    """The offsets of the first fragments whose records do not end as they should."""
+    """Yield the offsets of first fragments whose records lack a valid ending."""
     first = ended = None
     for fragment in fragments:
         if first is not None and fragment.kind not in (*MIDDLE, *LAST):
@@ -48,12 +46,12 @@ def _broken_records(fragments: Iterable[Fragment]) -> Iterator[int]:
 
 
 def _misplaced_blocks(fragments: Iterable[Fragment]) -> list[int]:
-    """The offsets of the fewest blocks without which the sequence numbers of the others rise."""
+    """Return the offsets of the fewest blocks to remove so that sequence numbers increase."""
     sequences: dict[int, int] = {}
     for fragment in fragments:
         if writes := fragment.writes:
             sequences.setdefault(fragment.offset - fragment.offset % BLOCK_BYTES, writes.start)
-    # The longest rising subsequence: `ends[n]` is the block with the lowest number that ends one of n + 1 blocks.
+    # Longest increasing subsequence: `ends[n]` is the lowest-numbered block that ends one of length n + 1.
     ends: list[int] = []
     before: dict[int, int | None] = {}
     for block, sequence in sequences.items():

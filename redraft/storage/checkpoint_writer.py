@@ -1,15 +1,15 @@
-"""The image of a shard that was split off: a checkpoint of the source's image, without the ranges of other slots.
+"""Builds the image of a split-off shard from a checkpoint of the source's image.
 
-Theory. Nobody knows which of the new shard's records the checkpoint has, since the source's image may be of any entry.
-So the writer is given all records in order, as for an empty image, and reads the checkpoint beside them. It writes a
-record that is missing or differs, and drops whatever stands between two records: a few keys one by one, more of them
-as a range. The result is right whatever the checkpoint holds; the more it has of the records, the less is written.
+The checkpoint may be at any log index, so its contents are unknown. The writer receives all records in order, as for an
+empty image, and merges them against the checkpoint. It writes missing or changed records and deletes all others,
+individually or by range. The result is correct for any checkpoint; a closer one just needs fewer writes.
 
-At the end the dropped ranges are compacted, or each snapshot and each backup of the shard would carry them. That
-rewrites the files at the edges of a range, and the newest ones, which span all slots, with the whole level below them.
-The others stay hard links; in a small image there may be none.
+Deleted ranges are then compacted, to keep them out of snapshots and backups. This rewrites the files at range
+boundaries, the newest files (which span all slots) and the level below those. The other files remain hard links, though
+a small image may have none.
 
-Nothing here is atomic: the checkpoint must not be a shard's image before it is finished (`server.store.shard_storage`).
+The process is not atomic: the checkpoint must become the shard's image only when finished
+(`server.store.shard_storage`).
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from redraft.storage.image_records import FIRST_PART, META_KEY, SPLIT_MARK, Imag
 from redraft.storage.rocks import translate
 
 FEW_KEYS = 32
-"""So many keys between two records are deleted one by one. Many dropped ranges would slow each read."""
+"""Maximum consecutive keys to delete individually. Many range tombstones would slow reads."""
 FEW_RANGES = 8
-"""More ranges are compacted together with what lies between them, or one file would be rewritten again and again."""
+"""Maximum ranges to compact separately. More are compacted as one span, to avoid rewriting a file repeatedly."""
 
 
 class CheckpointWriter(ImageWriter):
-    """Makes a checkpoint hold the records that it is given, and no others. Where the checkpoint is damaged, `finish`
-    raises DamagedDataError, as it does for any image."""
+    """Updates a checkpoint to hold exactly the given records. `finish` raises DamagedDataError if the checkpoint is
+    corrupt."""
 
     def __init__(self, checkpoint: Image) -> None:
         """Raises StorageError, DamagedDataError."""
@@ -40,7 +40,7 @@ class CheckpointWriter(ImageWriter):
         self._damage = ""
         with self._told():
             self._found: RdictIter | None = self._db.iter()
-            """Stands at the first record behind the last one that was set; None after damage, `finish` or `abort`."""
+            """Iterator at the first record after the last one written; None after corruption, `finish` or `abort`."""
             self._found.seek_to_first()
 
     def put_all(self, keys: list[bytes], values: list[bytes]) -> None:
@@ -49,7 +49,7 @@ class CheckpointWriter(ImageWriter):
             self._set(key, value)
 
     def delete(self, key: bytes) -> None:
-        """A record that is not set is dropped anyhow."""
+        """Do nothing: every record that is not written is deleted anyway."""
 
     def _set(self, key: bytes, value: bytes) -> None:
         found = self._found
@@ -59,7 +59,7 @@ class CheckpointWriter(ImageWriter):
             if self._drop_up_to(found, key):
                 is_same = found.value() == value
                 found.next()
-                if is_same and value[:1] != SPLIT_MARK:  # else parts might come with an empty file of records
+                if is_same and value[:1] != SPLIT_MARK:  # parts need a non-empty record file
                     return
         except Exception as error:  # noqa: BLE001 - rocksdict raises nothing narrower; all of it is raised again
             self._fail(error)
@@ -77,7 +77,7 @@ class CheckpointWriter(ImageWriter):
         """Drop the records before a key; return whether the checkpoint has that key."""
         for _ in range(FEW_KEYS):
             if not found.valid():
-                found.status()  # an iterator that meets damage ends early, and says so only here
+                found.status()  # corruption ends iteration early and is reported only here
                 return False
             if (key := found.key()) >= end:
                 return bool(key == end)
@@ -87,7 +87,7 @@ class CheckpointWriter(ImageWriter):
         return bool(found.valid() and found.key() == end)
 
     def _drop_range(self, found: RdictIter, first: bytes, end: bytes) -> None:
-        """Drop the records from one key up to but not including another, if there are any, and go on behind them."""
+        """Schedule any records in [first, end) for deletion and seek past them."""
         found.seek(first)
         if found.valid() and found.key() < end:
             self._dropped.append((first, end))
@@ -95,7 +95,7 @@ class CheckpointWriter(ImageWriter):
         found.status()
 
     def _fail(self, error: Exception) -> None:
-        """Keep damage for `finish`, and raise any other error."""
+        """Defer a corruption error until `finish`, and raise any other error."""
         told = translate(f"reading the checkpoint {self._image.path}", error)
         if not isinstance(told, DamagedDataError):
             raise told from error
@@ -108,7 +108,7 @@ class CheckpointWriter(ImageWriter):
                 self._drop_rest(self._found)
             except Exception as error:  # noqa: BLE001 - as above
                 self._fail(error)
-        self._found = None  # it would keep the files that the compaction replaces
+        self._found = None  # an open iterator would pin the files that compaction replaces
         if self._damage:
             raise DamagedDataError(self._damage)
         with self._told():
@@ -118,14 +118,14 @@ class CheckpointWriter(ImageWriter):
         super().finish(meta)
 
     def _delete(self, ranges: list[tuple[bytes, bytes]]) -> None:
-        """Delete ranges, which are in order, and give their room back."""
+        """Delete the sorted ranges and reclaim their disk space."""
         for first, end in ranges:
             self._db.delete_range(first, end)
         self._db.flush()
         self._db.compact_range(ranges[0][0], ranges[-1][1])
 
     def _drop_rest(self, found: RdictIter) -> None:
-        """Drop the records behind the last one, and all parts but those of the split records that were set."""
+        """Delete all records after the last one written, and all parts that no written record uses."""
         self._drop_up_to(found, FIRST_PART)
         first = FIRST_PART
         for key, count in self._split.items():
@@ -134,6 +134,6 @@ class CheckpointWriter(ImageWriter):
         self._drop_range(found, first, META_KEY)
 
     def abort(self) -> None:
-        """Forget what was written, in the place of `finish`. The checkpoint is of no use any more."""
+        """Discard the writes instead of finishing. The checkpoint is unusable afterwards."""
         self._found = None
         super().abort()

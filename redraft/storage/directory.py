@@ -1,15 +1,15 @@
-"""The data directory: its layout, its lock, its format.
+"""Layout, locking and format of the data directory.
 
 ```
-LOCK              held by the process that uses the directory; holds its process id
-node.json         format version, node id, cluster id, incarnation; with a checksum, and a copy, node.json.2
-peers.json        the incarnations of the nodes that this one has met
-lives.json        what the logs had at the last starts, and what the node has forgotten (see `node.peers.amnesia`)
-promises.json     what the other nodes are known to have promised; it may be behind
-joining.json      the incarnation by which a new node asks a cluster to take it in; gone when it is told who it is
+LOCK              locked by the process using the directory; contains its pid
+node.json         format version, node id, cluster id, incarnation; checksummed, with a copy in node.json.2
+peers.json        incarnations of known peers
+lives.json        log positions at recent boots, and any lost state (see `node.peers.amnesia`)
+promises.json     peers' durability watermarks; may be stale
+joining.json      the incarnation used in join requests; deleted once the node has an id
 log/              the Raft logs of all groups
-log.aside-1/      a log that is being made anew, or the damaged one that it has replaced (see `log_store`)
-shard-1/image/    the image of the shard whose group is 1
+log.aside-1/      a log store being rebuilt, or the corrupt one it replaced (see `log_store`)
+shard-1/image/    the image of shard 1
 ```
 """
 
@@ -39,58 +39,55 @@ STATX_BTIME = 0x800
 """The flag of statx (linux/stat.h) that asks for a file's birth time, and says that the answer has it."""
 AT_FDCWD = -100
 RENAME_EXCHANGE = 2
-"""The flag of renameat2 (linux/fs.h) by which two names change places."""
+"""The renameat2 flag (linux/fs.h) that swaps two paths atomically."""
 IDENTITY_FILES = ("node.json", "node.json.2")
 JOINING_FILE = "joining.json"
 OWN_NAMES = ("LOCK", "node.*", "peers.*", "lives.*", "promises.*", "joining.*", "log", "log.aside-*", "shard-*")
 """Patterns of the names that a node creates in its directory."""
 CHECKSUM = b',"crc32":'
-"""The last field of these files: a checksum of all before it. A file without it was written by an older version, or
-edited."""
+"""Last field of an identity file: a checksum of the preceding bytes. Absent in older or manually edited files."""
 T = TypeVar("T")
 
 
 class NodeIdentity(msgspec.Struct, frozen=True):
-    """Which node wrote the directory, and of which cluster it is."""
+    """Identifies the node and cluster that own a data directory."""
 
     format: int
     node_id: int
     cluster_id: str
     first_voters: list[int] = []
-    """The voters that the logs of the config group and of the first shard begin with: who founded the cluster. Empty
-    for a node that founded it alone."""
+    """The initial voters of the metadata group and the first shard. Empty if the node bootstrapped alone."""
     addresses: dict[int, str] = {}
-    """The addresses of the nodes when this one was made. They count until the config table has some."""
+    """Peer addresses when the directory was created, used until the cluster metadata supplies them."""
     incarnation: str = ""
-    """A random name of the directory, from when it was made. A node that comes back with another has lost its data."""
+    """Random id generated with the directory. A node that returns with a different one has lost its data."""
     recovering: bool = False
-    """The node is being made a cluster of its own; a start that finds this completes it (see `server.recovery.force_new_cluster`)."""
+    """Whether a forced recovery is in progress. Startup completes it (`server.recovery.force_new_cluster`)."""
     founding: bool = False
-    """Whether the node is founding a cluster with others, and not all of them have let it in yet. Until then it has no
-    vote and no data."""
+    """Whether the node is bootstrapping and not yet accepted by all initial members. Until then it has no vote or
+    data."""
     shards: int = 1
-    """How many shards the cluster has, as far as the node has heard; each has a directory of its own."""
+    """The last known number of shards. Each has its own subdirectory."""
     replicas: int = 0
-    """How many nodes hold each of them; 0: all."""
+    """Replicas per shard; 0 means one on every node."""
     first_shards: int = 0
-    """How many the cluster was founded with, if that is not all of them; else 0."""
+    """The shard count at bootstrap, or 0 if no shard was added since."""
     outdated: bool = False
-    """Whether the directory is a copy from when the node was alone, and others have joined the cluster since
-    (`OldCopyError`)."""
+    """Whether the directory is a stale copy from before other nodes joined (`OldCopyError`)."""
     removed: bool = False
-    """Whether the node was taken out of its cluster, as far as it has heard: nobody counts on what it has."""
+    """Whether the node knows that it was removed from the cluster, so no peer relies on its data."""
     unfinished: bool = False
-    """Whether the directory is still being made of copies (`server.recovery.restore`): it lacks what is not there yet."""
+    """Whether a restore into this directory is incomplete (`server.recovery.restore`)."""
     incarnations: dict[int, str] = {}
-    """The incarnations of the members when this node joined, as the cluster has told them."""
+    """The members' incarnations, as reported when this node joined."""
 
 
 class DataDirectory(LockedDirectory):
     """A running node's directory."""
 
     def __init__(self, path: Path, first: NodeIdentity | None = None) -> None:
-        """Lock the directory. If it is not there, make it, with the identity `first`. Raises StorageError in a
-        sentence for people."""
+        """Lock the directory, creating it with identity `first` if needed. Raises StorageError with a user-facing
+        message."""
         super().__init__(path)
         self._first = first or alone()
         try:
@@ -105,23 +102,23 @@ class DataDirectory(LockedDirectory):
             raise
 
     def met(self) -> dict[NodeId, str]:
-        """The incarnations of the nodes that this one has met, or was told of. Raises DamagedDataError."""
+        """Return the incarnations of all known peers. Raises DamagedDataError."""
         return read_peers(self.path, self.identity)
 
     def remember(self, node: NodeId, incarnation: str) -> None:
-        """Keep the incarnation of a node that was met. Raises StorageError."""
+        """Persist a peer's incarnation. Raises StorageError."""
         try:
             _write_json(self.path / "peers.json", {**self.met(), node: incarnation})
         except OSError as error:
             raise _explained(self.path, error) from error
 
     def lives(self) -> bytes | None:
-        """What was kept of the node's starts. Raises StorageError."""
+        """Read the node's boot history, if any. Raises StorageError."""
         return self._read_or_none("lives.json")
 
     def keep_lives(self, data: bytes) -> None:
-        """Keep what there is to know of the node's starts; durable. This is a start's first write, so it also rewrites
-        a damaged copy of the identity. Raises StorageError."""
+        """Write the boot history durably. As the first write at startup, this also repairs a corrupt identity file.
+        Raises StorageError."""
         try:
             if not all(_is_whole(self.path / name) for name in IDENTITY_FILES):
                 self._write(self.identity)
@@ -130,11 +127,11 @@ class DataDirectory(LockedDirectory):
             raise _explained(self.path, error) from error
 
     def promises(self) -> bytes | None:
-        """What was kept of other nodes' promises. Raises StorageError."""
+        """Read the saved peer watermarks, if any. Raises StorageError."""
         return self._read_or_none("promises.json")
 
     def keep_promises(self, data: bytes) -> None:
-        """Keep what others have promised; a power cut may lose it. Raises StorageError."""
+        """Save the peer watermarks without an fsync. Raises StorageError."""
         path = self.path / "promises.json"
         temporary = path.with_suffix(".new")
         try:
@@ -144,9 +141,7 @@ class DataDirectory(LockedDirectory):
             raise _explained(self.path, error) from error
 
     def born_ns(self) -> int:
-        """When the directory was made, or this copy of it: the birth of its lock file, which only a copy changes.
-
-        0 where the file system does not tell."""
+        """Return the lock file's birth time, which changes only if the directory is copied; 0 if unsupported."""
         return _birth_ns(self.path / "LOCK")
 
     def _read_or_none(self, name: str) -> bytes | None:
@@ -159,7 +154,7 @@ class DataDirectory(LockedDirectory):
 
     @property
     def log_path(self) -> Path:
-        """Where the logs are."""
+        """The path of the log store."""
         return self.path / "log"
 
     @property
@@ -173,12 +168,11 @@ class DataDirectory(LockedDirectory):
         return self.identity.format > FORMAT_WITH_CHECKSUMS
 
     def raise_format(self, format: int) -> None:
-        """Declare the directory to be of a later format, durably; older versions refuse it from then on. Raises
-        StorageError."""
+        """Durably upgrade the directory format. Older versions then refuse to open it. Raises StorageError."""
         self.become(msgspec.structs.replace(self.identity, format=format))
 
     def image_path(self, group: GroupId) -> Path:
-        """Where a shard's image is."""
+        """Return the path of a shard's image."""
         return self.path / f"shard-{group}" / "image"
 
     def _acquire(self) -> int:
@@ -197,10 +191,12 @@ class DataDirectory(LockedDirectory):
         identity = read_identity(self.path)
         if identity is not None:
             if identity.unfinished:
-                raise StorageError(f"{self.path} has not all that it was to have: delete it, and restore it again")
-            # The log is made before any image: an image without one is what is left of a node.
+                raise StorageError(f"{self.path} holds an incomplete restore: delete it, and restore it again")
+            # The log is created before any image, so an image without a log means that files were lost.
             if not self.log_path.exists() and any(self.path.glob("shard-*")):
-                raise DamagedDataError(f"the data directory {self.path} has data but no log: {self.log_path} is gone")
+                raise DamagedDataError(
+                    f"the data directory {self.path} has data but no log: {self.log_path} is missing"
+                )
             if not (identity.founding or identity.removed):
                 (self.path / JOINING_FILE).unlink(missing_ok=True)
             return identity
@@ -210,8 +206,11 @@ class DataDirectory(LockedDirectory):
         return self._first
 
     def begin_anew(self, first: NodeIdentity) -> None:
-        """Give the directory to another node. The old one has founded and promised nothing yet, or was removed from its
-        cluster. A power cut leaves the old node, perhaps without its data, or the new one. Raises StorageError."""
+        """Wipe the directory and give it a new identity. Raises StorageError.
+
+        The old node must still be bootstrapping or have been removed. A crash leaves either the old identity, possibly
+        without data, or the new one.
+        """
         assert self.identity.founding or self.identity.removed
         try:
             for name in ("peers.json", "lives.json", "promises.json"):
@@ -225,7 +224,7 @@ class DataDirectory(LockedDirectory):
         self.become(first)
 
     def become(self, identity: NodeIdentity) -> None:
-        """Change who writes the directory; durable, and whole or not at all. Raises StorageError."""
+        """Replace the identity atomically and durably. Raises StorageError."""
         try:
             self._write(identity)
         except OSError as error:
@@ -235,7 +234,7 @@ class DataDirectory(LockedDirectory):
     def _write(self, identity: NodeIdentity) -> None:
         text = msgspec.json.encode(identity)[:-1]
         data = b"%b%b%d}\n" % (text, CHECKSUM, zlib.crc32(text))
-        # The first file counts, and is written last: a power cut between the two leaves the old identity.
+        # The primary file is written last, so a crash between the two leaves the old identity.
         for name in reversed(IDENTITY_FILES):
             write_file(self.path / name, data)
         (self.path / JOINING_FILE).unlink(missing_ok=True)
@@ -249,13 +248,13 @@ def alone(shards: int = 1, replicas: int = 0) -> NodeIdentity:
 
 
 def new_incarnation() -> str:
-    """A name for a directory that is being made."""
+    """Generate the random id of a new data directory."""
     return secrets.token_hex(10)
 
 
 def joining_incarnation(path: Path) -> str:
-    """The incarnation by which the node of a directory asks a cluster to take it in: the same however often it asks and
-    is started meanwhile, so that it is taken in once. Raises StorageError."""
+    """Return the incarnation for join requests. It is persisted so that retries and restarts add the node only once.
+    Raises StorageError."""
     file = path / JOINING_FILE
     incarnation = _read_json(file, str)
     if incarnation is None:
@@ -269,22 +268,22 @@ def joining_incarnation(path: Path) -> str:
 
 
 def _read_json(path: Path, kind: type[T]) -> T | None:
-    """What a file holds; None where it is not there. Raises StorageError, DamagedDataError."""
+    """Decode a JSON file, or return None if it is missing. Raises StorageError, DamagedDataError."""
     try:
         if not path.exists():
             return None
         data = path.read_bytes()
         if CHECKSUM in data and not _is_whole(path):
-            raise DamagedDataError(f"{path} is damaged: its checksum differs")
+            raise DamagedDataError(f"{path} is corrupt: checksum mismatch")
         return msgspec.json.decode(data, type=kind)
     except OSError as error:
         raise _explained(path.parent, error) from error
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-        raise DamagedDataError(f"{path} is damaged: {error}") from error
+        raise DamagedDataError(f"{path} is corrupt: {error}") from error
 
 
 def _is_whole(path: Path) -> bool:
-    """Whether a file of `IDENTITY_FILES` is there and has what was written."""
+    """Whether an identity file exists and has a valid checksum."""
     try:
         text, mark, rest = path.read_bytes().rpartition(CHECKSUM)
     except OSError:
@@ -298,7 +297,7 @@ def _write_json(path: Path, content: object) -> None:
 
 
 def write_file(path: Path, data: bytes) -> None:
-    """Replace a file, durably: a power cut leaves it whole, or as it was. Raises OSError."""
+    """Replace a file atomically and durably. Raises OSError."""
     temporary = path.with_suffix(".new")
     with temporary.open("wb") as file:
         file.write(data)
@@ -315,7 +314,7 @@ def read_peers(directory: Path, identity: NodeIdentity) -> dict[NodeId, str]:
 
 
 def read_identity(directory: Path) -> NodeIdentity | None:
-    """The identity that a directory has; None if no node has written to it. Raises StorageError, DamagedDataError."""
+    """Read a directory's identity; None if it is uninitialized. Raises StorageError, DamagedDataError."""
     first, copy = (directory / name for name in IDENTITY_FILES)
     try:
         identity = _read_json(first, NodeIdentity)
@@ -334,19 +333,19 @@ def read_identity(directory: Path) -> NodeIdentity | None:
 
 
 def _holder(lock: int) -> str:
-    """Who holds a lock that was refused. Only a process that writes holds it alone, and has put its id into it."""
+    """Describe who holds the lock. Only a writer holds it exclusively and records its pid."""
     try:
         fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
         holder = os.read(lock, 32).decode(errors="replace").strip() or "unknown"
         return f"in use by another process (pid {holder})"
-    return "being looked at by another process; it is free when that ends"
+    return "being inspected by another process; retry when it exits"
 
 
 def _birth_ns(path: Path) -> int:
-    """When a file was made, by the file system's clock; 0 where that is not told. Python's os.stat lacks it."""
+    """Return a file's birth time, which os.stat lacks; 0 if unsupported."""
     statx = getattr(ctypes.CDLL(None), "statx", None)
-    # struct statx: what is told is a bit of its first 4 bytes, the birth 8 bytes of seconds and 4 of nanoseconds at 80.
+    # struct statx: stx_mask is the first 4 bytes; stx_btime is at offset 80 (8 bytes of seconds, 4 of nanoseconds).
     found = ctypes.create_string_buffer(256)
     if statx is None or statx(AT_FDCWD, os.fsencode(path), 0, STATX_BTIME, found) != 0:
         return 0
@@ -355,7 +354,7 @@ def _birth_ns(path: Path) -> int:
 
 
 def make_directory(path: Path) -> None:
-    """Make a directory and those above it that are missing; after a power cut they are still there. Raises OSError."""
+    """Durably create a directory and any missing parents. Raises OSError."""
     missing = [path]
     while not missing[-1].exists():
         missing.append(missing[-1].parent)
@@ -365,7 +364,7 @@ def make_directory(path: Path) -> None:
 
 
 def exchange(one: Path, other: Path) -> None:
-    """Have two directories that stand side by side change places: durably, and both or neither. Raises OSError."""
+    """Swap two sibling directories atomically and durably. Raises OSError."""
     rename = getattr(ctypes.CDLL(None, use_errno=True), "renameat2", None)
     if rename is None or rename(AT_FDCWD, os.fsencode(one), AT_FDCWD, os.fsencode(other), RENAME_EXCHANGE) != 0:
         number = errno.ENOSYS if rename is None else ctypes.get_errno()

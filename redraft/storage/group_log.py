@@ -1,20 +1,17 @@
-"""One group's Raft log as Raft reads it: what is persisted, with the newest entries kept in memory.
+"""One group's persisted Raft log, with an in-memory cache of the newest entries.
 
-Raft sends what is new to each follower; that never has to come from disk. The store (`log_store`) says what it has
-written, and reads what is older.
+The cache lets Raft replicate new entries without disk reads. `log_store` reports its writes here and reads older
+entries. The metadata group's log is small and has no image to fall back on, so it is cached entirely, out of reach of
+file corruption.
 
-Terms are asked for far more often than entries, by every heartbeat, and an entry may be half a gigabyte. So the
-terms of what was written since the start are kept, as runs, and so are those that were read.
+Every heartbeat needs a term, and an entry can be half a gigabyte, so terms are cached separately: run-length encoded
+for entries written since startup, and individually for those read from disk.
 
-The config group's log is small, and no image could take its place. So all of it is kept in memory, where damage to the
-files does not reach it.
+Corruption can leave a *gap* in a shard's log (`log_store`). If the gap's entries are applied, Raft sees the log start
+after it, and the store keeps the earlier entries until compaction. Otherwise they are *unreadable* until dropped. Raft
+still needs their terms, so those are loaded at startup.
 
-Damage may leave a *gap* in a shard's log (`log_store`). Where its entries are applied, Raft's log begins behind it,
-while the store keeps what stands before it until that is let go. Where they are not, they are *unreadable* until they
-are dropped. Raft cannot do without their terms meanwhile, so a start reads those of all entries.
-
-Invariants (`check`): the entries are contiguous from the first index to the last; those in memory are a suffix; each
-run of a term begins behind the one before it.
+Invariants (`check`): entries are contiguous; the cached entries are a suffix; term runs are in increasing order.
 """
 
 from __future__ import annotations
@@ -28,16 +25,16 @@ from redraft.raft.messages import ConfState, Entry, HardState, Position, Snapsho
 from redraft.storage.log_sizes import LogSizes
 
 TAIL_BYTES = 16 << 20
-"""How much of the newest entries a node keeps in memory for sending. Its groups have equal shares."""
+"""Size of a node's entry cache, shared equally among its groups."""
 
 LARGE_BYTES = 256 << 10
-"""A read from disk ends before an entry that is larger: that would be read, found not to fit, and read again."""
+"""Disk reads stop before an entry larger than this, which would be read, exceed the limit and be read again."""
 
 MOST_TERMS_READ = 1024
-"""How many terms are kept that were read from disk."""
+"""Capacity of the cache of terms read from disk."""
 
 Reader = Callable[[GroupId, Index, Index, int], list[Entry]]
-"""Reads a group's entries from one index up to but not including another, of so many bytes, from disk."""
+"""Reads a group's entries [low, high) from disk, up to a byte limit."""
 
 
 class GroupLog:
@@ -50,34 +47,34 @@ class GroupLog:
         self.start = SnapshotMeta()
         self.sizes = LogSizes()
         self._before_first = Position()
-        """The entry behind which Raft's log begins: that of `start`, or a later one where there is a gap."""
+        """The position preceding Raft's first entry: `start`, or later if there is a gap."""
         self.unreadable_from = Index(0)
-        """The first entry of Raft's log that damage has cost; 0 where there is none."""
+        """The first corrupt entry in Raft's view of the log; 0 if none."""
         self._last = Index(0)
         self._groups = 1
         """How many groups the node has."""
         self._tail: list[Entry] = []
         self._tail_bytes = 0
         self._runs: list[tuple[Index, Term]] = []
-        """The first entry of each term, and the term, from some entry on to the last."""
+        """(first index, term) for each term in a suffix of the log."""
         self._terms_read: dict[Index, Term] = {}
         self._large: list[Index] = []
-        """The large entries of those that were written by this process."""
+        """Indexes of the large entries written by this process."""
 
     def initial_state(self) -> tuple[HardState, ConfState]:
-        """What was persisted last."""
+        """Return the persisted hard state and the log's initial configuration."""
         return self.hard_state, self.start.conf
 
     def first_index(self) -> Index:
-        """The first entry that is still there (or would be)."""
+        """Return the first index after the compacted prefix, even if the log is empty."""
         return Index(self._before_first.index + 1)
 
     def last_index(self) -> Index:
-        """The last entry, or the start's index when there is none."""
+        """Return the last entry's index, or the compaction index if the log is empty."""
         return self._last
 
     def held_from(self) -> Index:
-        """The first entry that is in memory, or would be."""
+        """Return the first cached index, or the next index if nothing is cached."""
         return self._tail[0].index if self._tail else Index(self._last + 1)
 
     def held(self) -> Sequence[Entry]:
@@ -89,7 +86,7 @@ class GroupLog:
         return self._before_first.index > self.start.index or self.unreadable_from > 0
 
     def keep_terms_behind(self, index: Index) -> None:
-        """Keep the terms of all entries behind one in memory. Terms only rise, so it reads O(log n) entries a term."""
+        """Cache the terms of all entries after `index`. Terms never decrease, so each takes O(log n) reads."""
         first = max(index + 1, self.first_index())
         while (last := self._runs[0][0] - 1 if self._runs else self._last) >= first:
             term = self.term(Index(last))
@@ -116,7 +113,7 @@ class GroupLog:
             except CompactedError:
                 if index != self._before_first.index:
                     raise
-                term = self._before_first.term  # the read has found damage, and the log begins just here now
+                term = self._before_first.term  # the read found corruption, and the log now starts here
             if len(self._terms_read) >= MOST_TERMS_READ:
                 self._terms_read.clear()
             self._terms_read[index] = term
@@ -125,9 +122,9 @@ class GroupLog:
     def entries(self, low: Index, high: Index, max_bytes: int) -> list[Entry]:
         """Entries [low, high), at least one, and no more than `max_bytes` of data beyond the first."""
         if low <= self._before_first.index:
-            raise CompactedError(f"entry {low} was let go; the log begins at {self.first_index()}")
+            raise CompactedError(f"entry {low} is compacted; the log begins at {self.first_index()}")
         if high > self._last + 1 or low >= high:
-            raise UnavailableError(f"entries {low} to {high - 1} are not all there; the last is {self._last}")
+            raise UnavailableError(f"entries {low} to {high - 1} are out of range; the last is {self._last}")
         if self._tail and low >= self._tail[0].index:
             offset = low - self._tail[0].index
             found = self._tail[offset : offset + high - low]
@@ -143,16 +140,16 @@ class GroupLog:
         return found
 
     def readable_end(self, low: Index, high: Index) -> Index:
-        """Where a read of [low, high) from disk must end. Raises CompactedError or UnreadableError where damage has
-        cost the first entry."""
+        """Clamp a disk read of [low, high) to the readable entries. Raises CompactedError or UnreadableError if
+        corruption has made `low` unavailable."""
         if low < self.first_index():
-            raise CompactedError(f"entry {low} was let go of a damaged log, which begins at {self.first_index()}")
+            raise CompactedError(f"entry {low} was discarded after corruption; the log begins at {self.first_index()}")
         if 0 < self.unreadable_from <= low:
-            raise UnreadableError(f"entry {self.unreadable_from} cannot be read, since the log was damaged")
+            raise UnreadableError(f"entry {self.unreadable_from} is unreadable because the log is corrupt")
         return min(high, self.unreadable_from or high)
 
     def on_added(self, entries: Sequence[Entry]) -> None:
-        """Entries were written: keep the newest in memory."""
+        """Record newly written entries and cache them."""
         first = entries[0].index
         if first <= self._last:
             self._end_before(first)
@@ -172,7 +169,7 @@ class GroupLog:
         self._trim()
 
     def share_with(self, groups: int) -> None:
-        """The node has so many groups now: keep no more in memory than this one's share."""
+        """Limit the cache to an equal share among `groups` groups."""
         self._groups = groups
         self._trim()
 
@@ -196,8 +193,8 @@ class GroupLog:
         self._last = Index(first - 1)
 
     def on_dropped(self, first: Index) -> None:
-        """The entries from `first` on are gone. Unreadable ones before it were applied meanwhile, so Raft's log begins
-        behind them."""
+        """Record that entries from `first` on were dropped. Any earlier unreadable entries have been applied since, so
+        Raft's log now starts after them."""
         if first <= self._last:
             self._end_before(first)
         if 0 < self.unreadable_from <= self._last and self.first_index() <= self._last:
@@ -205,23 +202,23 @@ class GroupLog:
         self.unreadable_from = Index(0)
 
     def memory_bytes(self) -> int:
-        """What the entries in memory take, but for their own objects."""
+        """Return the payload bytes of the cached entries."""
         return self._tail_bytes
 
     def empty_memory(self) -> None:
-        """Keep no entry of a shard in memory: what is asked for comes from disk, until there are new ones."""
+        """Clear a shard's entry cache. The metadata group's cache is kept."""
         if self.group != CONFIG_GROUP:
             self._tail, self._tail_bytes = [], 0
 
     def let_go(self, start: SnapshotMeta) -> None:
-        """The log begins after `start` now."""
+        """Record compaction up to and including `start`."""
         self.start = start
         self.sizes.compact(start.index)
         if start.index >= self._before_first.index:
             self.begin_behind(Position(start.term, start.index))
 
     def begin_behind(self, before: Position) -> None:
-        """Raft's log begins after an entry now. Where that is later than `start`, there is a gap between them."""
+        """Start Raft's view of the log after `before`. If that is later than `start`, the range between is a gap."""
         self._before_first = before
         keep = [entry for entry in self._tail if entry.index > before.index]
         self._tail = keep
@@ -230,7 +227,7 @@ class GroupLog:
         self._last = Index(max(self._last, before.index))
 
     def on_restored(self, start: SnapshotMeta) -> None:
-        """The log is empty and begins after `start` now."""
+        """Reset to an empty log that begins after `start`."""
         self.on_recovered(self.hard_state, start, start.index)
         self._tail, self._tail_bytes = [], 0
         self.unreadable_from = Index(0)
@@ -240,7 +237,7 @@ class GroupLog:
         self._terms_read.clear()
 
     def on_recovered(self, hard_state: HardState, start: SnapshotMeta, last: Index) -> None:
-        """Take over the state that was found on disk."""
+        """Load the state recovered from disk."""
         self.hard_state, self.start, self._last = hard_state, start, last
         self._before_first = Position(start.term, start.index)
 

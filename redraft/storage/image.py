@@ -1,28 +1,21 @@
-"""A shard's data on disk: a RocksDB directory that holds the keyspace exactly as of one log index.
+"""A shard's image: a RocksDB directory holding the keyspace exactly as of one log index.
 
-Nothing enters an image but by ingestion: a flush writes its records in order to a sorted file outside, together with
-the meta record, and the file becomes part of the image atomically. So there is no write-ahead log, and at any instant
-the image is of one index: the old or the new one. Image keys begin with a generation (see `keyspace.image_keys`), which
-never reaches 2³¹.
+Data enters only by ingestion. A flush writes its records and the meta record to an SST file, which is ingested
+atomically. No write-ahead log is needed, and the image is always at either the old or the new index. The record format
+is in `image_records`.
 
-RocksDB's calls hold the interpreter's lock here, so while a file is finished and ingested the node stands still, in
-whatever thread that is. Therefore the file's bytes are made durable first, by a call that lets others run, and it is
-not compressed. Compactions compress; they have threads of their own. And as a record of 17 MB (a set with a million
-members) would take RocksDB 45 ms, a record longer than `PART_BYTES` is *split*: its key holds only how many parts there
-are, and those are records of their own, behind all others, in a second file that is ingested together with the first.
+RocksDB calls hold the GIL, so finishing and ingesting a file stalls the node from any thread. To keep that short, the
+file is uncompressed and is first synced by a call that releases the GIL; background compactions compress it later. A 17
+MB record (a set with a million members) would stall for 45 ms, so records over `PART_BYTES` are split into parts,
+written to a second file that is ingested with the first.
 
-The records and their keys: `image_records`.
+Opening RocksDB for writing compacts files and deletes those missing from its manifest, so an image is read through a
+mirror until the first write (see `log_store`). Users pin the database (`_Use`), because idle images get closed
+(`open_images`).
 
-Looking changes nothing: an image is read in a mirror until somebody writes (see `log_store`). RocksDB, opened for
-writing, merges files and deletes those that its manifest does not name.
+Measured: 0.7 µs to add a 100-byte record, 2–3 ms to ingest a file, 0.9 µs to read a record.
 
-Measured: 0.7 µs to add a record of 100 bytes, 2–3 ms to ingest a file, 0.9 µs to read a record back.
-
-Whoever uses the database holds it open (`_Use`): a node closes images that rest (`open_images`).
-
-Thread safety: a writer is used by one thread at a time, and `finish` may run in another than the one that wrote.
-
-The file is long because an image and its writer share the database, and the list of split records.
+Thread safety: one thread uses a writer at a time. `finish` may run in a different thread from the writes.
 """
 
 from __future__ import annotations
@@ -60,7 +53,7 @@ from redraft.storage.rocks import base_options, close_database, translated
 from redraft.storage.sizes import bytes_of_files
 
 NEW_FILE, NEW_PARTS_FILE = "flush.sst", "flush-parts.sst"
-"""The files that a flush writes: records, and the parts of long ones. What a start finds of them was never ingested."""
+"""A flush's SST files, for records and for parts of split records. Any found at startup were never ingested."""
 
 
 class _Users:
@@ -73,8 +66,7 @@ class _Users:
 
 
 class _Use:
-    """Holds an image open, from its making on until the end of a `with` block, or `end`. (If another image takes its
-    place meanwhile, an old use does not hold the new one open.)"""
+    """Keeps an image open until `end` or the end of a `with` block. It does not pin a replacement image."""
 
     __slots__ = ("_opened", "_users")
 
@@ -83,7 +75,7 @@ class _Use:
         users.count += 1
 
     def end(self) -> None:
-        """Release this hold on the image."""
+        """Unpin the image."""
         with self._opened.lock:
             self._users.count -= 1
             self._opened.close_surplus()
@@ -99,11 +91,10 @@ class Image:
     """One shard's image."""
 
     _db: Rdict
-    """The database: that of the mirror until the image is opened for writing. It is missing while nothing was ever
-    written, and closed while the image rests."""
+    """The database handle: the mirror's until opened for writing. Unset for a new image and closed while idle."""
 
     def __init__(self, path: Path, opened: OpenImages | None = None) -> None:
-        """Look at the image at `path`, or at the place for one. `opened` are the open images of the node. Raises
+        """Open the image at `path` read-only; it need not exist yet. `opened` tracks the node's open images. Raises
         StorageError, DamagedDataError."""
         self.path = path
         self._opened = OpenImages() if opened is None else opened
@@ -112,7 +103,7 @@ class Image:
         self.reopen()
 
     def reopen(self) -> None:
-        """Look at what is at the path now. Raises StorageError, DamagedDataError."""
+        """Load the image currently at `path`, read-only. Raises StorageError, DamagedDataError."""
         self.epoch += 1
         self._mirror: Mirror | None = None
         self._is_writable = False
@@ -120,7 +111,7 @@ class Image:
         self._split: dict[bytes, int] = {}
         self._is_there = self._is_made()
         self._is_untouched = self._is_there
-        """Whether the image was only looked at so far: then it is read through a mirror, which changes nothing."""
+        """Whether the image has only been read so far, and so is accessed through a mirror."""
         try:
             meta = self.meta()
         except BaseException:
@@ -146,10 +137,9 @@ class Image:
             self._opened.on_use(self)
 
     def make_place(self) -> None:
-        """Make the image's directory, and those above it, if they are missing: durable. From now on it is opened for
-        writing when it is needed. Raises StorageError."""
+        """Durably create the image's directory if needed. Later uses open it for writing. Raises StorageError."""
         self._is_untouched = False
-        with translated(f"making the directory {self.path}"):
+        with translated(f"creating the directory {self.path}"):
             make_directory(self.path)
 
     def _open(self) -> None:
@@ -171,8 +161,7 @@ class Image:
         self._close_mirror()
 
     def rest(self) -> bool:
-        """Close the files until they are needed, unless somebody uses them; whether they are closed. Only what is known
-        of the image stays in memory."""
+        """Close the files until the next use, unless the image is pinned. Return whether they are closed."""
         with self._opened.lock:
             if self._users.count:
                 return False
@@ -181,7 +170,8 @@ class Image:
             return True
 
     def _use(self) -> _Use:
-        """Hold the database open: the mirror's where nothing was written yet. Raises StorageError, DamagedDataError."""
+        """Open and pin the database, through a mirror if it has only been read. Raises StorageError,
+        DamagedDataError."""
         with self._opened.lock:
             if self._mirror is None and self._is_untouched:
                 self._mirror = Mirror(self.path, "image", "opening")
@@ -198,11 +188,11 @@ class Image:
             self._mirror = None
 
     def _read(self) -> AbstractContextManager[None]:
-        """A context that turns RocksDB's errors of reading into redraft's."""
+        """Return a context manager that translates RocksDB read errors."""
         return translated(f"reading the image {self.path}") if self._mirror is None else self._mirror.told()
 
     def meta(self) -> ImageMeta | None:
-        """What the image is of, or None when nothing was ever flushed. Raises DamagedDataError."""
+        """Return the meta record, or None before the first flush. Raises DamagedDataError."""
         if not self._is_there:
             return None
         with self._use(), self._read():
@@ -210,8 +200,8 @@ class Image:
         return None if record is None else decode_meta(self.path, record)
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
-        """All records as of now in the order of their keys, checksums verified; may be read in any thread. Raises
-        DamagedDataError."""
+        """Iterate over a snapshot of all records in key order, verifying checksums. Any thread may consume the
+        iterator. Raises DamagedDataError."""
 
         def options() -> ReadOptions:
             options = ReadOptions()
@@ -226,14 +216,14 @@ class Image:
             return self._told(records(self._db, options), use)
 
     def _told(self, found: Iterator[tuple[bytes, bytes]], use: _Use) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the records, and end the use only when all were read. An error raised before that holds on to
-        iterators of the database, and while they live RocksDB could not open it again."""
+        """Yield the records and unpin the image only after the last. An exception keeps the iterators alive, and
+        RocksDB could not reopen the database while they exist."""
         with self._read():
             yield from found
         use.end()
 
     def is_whole(self) -> bool:
-        """Whether all records can be read. Slow. Raises StorageError for any other trouble than damage."""
+        """Whether all records are readable. Slow. Raises StorageError for failures other than corruption."""
         try:
             for _ in self.items():
                 pass
@@ -242,17 +232,17 @@ class Image:
         return True
 
     def writer(self) -> ImageWriter:
-        """Begin the files of a flush. One at a time. Raises StorageError."""
+        """Start a flush. Only one may run at a time. Raises StorageError."""
         return ImageWriter(self)
 
     def hold(self) -> tuple[Rdict, _Use]:
-        """The database, which stays open for writing until the use is ended. Raises StorageError."""
+        """Open the database for writing and return it with a pin. Raises StorageError."""
         self.open_for_writing()
         use = self._use()
         return self._db, use
 
     def new_file(self, name: str) -> SstFileWriter:
-        """Begin a sorted file in the image's directory. Raises StorageError."""
+        """Create an SST file in the image's directory. Raises StorageError."""
         path = self.path / name
         with translated(f"writing {path}"):
             path.unlink(missing_ok=True)
@@ -277,7 +267,7 @@ class Image:
         self._split = split
 
     def drop_generations(self, generations: Sequence[int]) -> None:
-        """Forget the records of generations that the meta record does not name. Raises StorageError."""
+        """Delete the records of generations that the meta record no longer lists. Raises StorageError."""
         if not generations:
             return
         gone = {generation.to_bytes(4, "big") for generation in generations}
@@ -286,13 +276,13 @@ class Image:
         with self._use(), translated(f"cleaning the image {self.path}"):
             for generation in generations:
                 for first in (generation, generation | 1 << 31):
-                    # Behind the parts of the last generation there is only the meta record.
+                    # Only the meta record follows the last generation's parts.
                     end = META_KEY if first == 0xFFFFFFFF else (first + 1).to_bytes(4, "big")
                     self._db.delete_range(first.to_bytes(4, "big"), end)
             self._db.flush()
 
     def checkpoint(self, destination: Path) -> None:
-        """A copy by hard links, of the last ingested state."""
+        """Create a hard-linked copy of the last ingested state at `destination`."""
         self.open_for_writing()
         with self._use(), translated(f"copying the image {self.path}"):
             Checkpoint(self._db).create_checkpoint(str(destination))
@@ -302,7 +292,7 @@ class Image:
         return bytes_of_files(self.path)
 
     def close(self) -> None:
-        """Close the files, whoever uses them."""
+        """Close the files, even if the image is pinned."""
         with self._opened.lock:
             self._close_files()
 
@@ -314,14 +304,14 @@ class Image:
 
 
 class ImageWriter:
-    """The files of a flush in the making: keys come in strictly ascending order."""
+    """Writes the SST files of one flush. Keys must be strictly ascending."""
 
     def __init__(self, image: Image) -> None:
         self._image = image
         self._db, self._use = image.hold()
         self._writer = image.new_file(NEW_FILE)
         self._parts: SstFileWriter | None = None
-        """The file of parts, once there is one."""
+        """The SST file for parts of split records, created on demand."""
         self._split = image.split()
 
     def put(self, key: bytes, value: bytes) -> None:
@@ -352,7 +342,7 @@ class ImageWriter:
                 raise
 
     def put_pieces(self, key: bytes, pieces: Iterable[bytes]) -> Iterator[None]:
-        """Set a record to the pieces joined together; each step takes one piece. Raises StorageError."""
+        """Write the concatenated `pieces` as one record, yielding after each piece. Raises StorageError."""
         buffer = bytearray()
         count = 0
         for piece in pieces:
@@ -393,13 +383,13 @@ class ImageWriter:
             del self._writer[key]
 
     def finish(self, meta: ImageMeta) -> None:
-        """Make all that was written, and `meta`, part of the image: durable and atomic. Slow. Raises StorageError."""
+        """Ingest the written records and `meta`, atomically and durably. Slow. Raises StorageError."""
         meta = msgspec.structs.replace(meta, split=list(self._split.items()))
         writers = {NEW_FILE: self._writer}
         if self._parts is not None:
             writers[NEW_PARTS_FILE] = self._parts
         with self._told():
-            # The last key of all, in the last file: files that are ingested together may not overlap.
+            # The highest key goes in the last file, because files ingested together must not overlap.
             (self._parts or self._writer)[META_KEY] = msgspec.msgpack.encode(meta)
             for name, writer in writers.items():
                 sync_file(self._image.path / name)
@@ -408,7 +398,7 @@ class ImageWriter:
         self._use.end()
 
     def abort(self) -> None:
-        """Forget what was written, in the place of `finish`."""
+        """Discard the flush instead of finishing it."""
         self._use.end()
         for name in (NEW_FILE, NEW_PARTS_FILE):
             (self._image.path / name).unlink(missing_ok=True)

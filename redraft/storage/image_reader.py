@@ -1,4 +1,4 @@
-"""A shard's image that is only read (see `image`)."""
+"""Read-only access to a shard's image (see `image`)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class ImageReader(Mirror):
         super().__init__(path, "image")
 
     def meta(self) -> ImageMeta | None:
-        """What the image is of, or None when nothing was ever flushed. Raises DamagedDataError."""
+        """Return the meta record, or None before the first flush. Raises DamagedDataError."""
         with self.told():
             record = self.db.get(META_KEY)
         return None if record is None else decode_meta(self.path, record)

@@ -1,13 +1,12 @@
-"""The records of an image, and their keys.
+"""The record format of an image.
 
-An image key begins with a generation (see `keyspace.image_keys`), which never reaches 2³¹. A record longer than
-`PART_BYTES` is *split*: its key holds only how many parts there are, and those are records of their own, behind all
-others.
+A key starts with a generation (see `keyspace.image_keys`), which is below 2³¹. A record longer than `PART_BYTES` is
+*split*: its key stores only the part count, and the parts are separate records that sort after all others.
 
 ```
-generation, key                                  a record, or 0x40 and the number of its parts (4 bytes)
-generation | 0x80000000, key', 00 00, number     a part: key' is the key with 00 ff for each 00, so that the parts of a
-                                                 key lie together and keys keep their order; the number has 4 bytes
+generation, key                                  a record, or 0x40 and its part count (4 bytes)
+generation | 0x80000000, key', 00 00, number     a part; key' escapes 00 as 00 ff, which keeps a key's parts
+                                                 adjacent and preserves key order; the number has 4 bytes
 ff ff ff ff ff ff ff ff                          the meta record
 ```
 """
@@ -25,27 +24,26 @@ from redraft.errors import DamagedDataError
 
 META_KEY = b"\xff" * 8
 FORMAT = 2
-"""The format of an image whose keys have their slots before them."""
+"""The image format in which keys are prefixed with their slot."""
 FORMAT_WITHOUT_SLOTS = 1
 PART_BYTES = 1 << 18
-"""A longer record is split into parts of this length: a step of a flush, encoding included, then takes 2 ms at
-most for a million members."""
+"""Part size of split records. It keeps a flush step, including encoding, within 2 ms for a million members."""
 SPLIT = struct.Struct(">BI")
 SPLIT_TAG = 0x40
 SPLIT_MARK = bytes((SPLIT_TAG,))
-"""The first byte of what stands for a split record; no type's tag (`values.codec`)."""
+"""First byte of a split record's placeholder, distinct from all type tags (`values.codec`)."""
 FIRST_PART = b"\x80"
-"""The first key of those that parts, and the meta record, may have."""
+"""Lower bound of the key range for parts and the meta record."""
 
 
 class ImageMeta(msgspec.Struct, frozen=True, array_like=True):
-    """What an image is of."""
+    """An image's meta record: its format, log index and shard state."""
 
     format: int
     applied_index: int
     """The last log entry whose effect is in the image."""
     state: bytes
-    """What the shard records beside its keys; opaque here."""
+    """Shard state other than keys, opaque to this layer."""
     split: list[tuple[bytes, int]] = []
     """The keys of split records, and how many parts they have."""
 
@@ -65,8 +63,8 @@ def decode_meta(path: Path, record: bytes) -> ImageMeta:
 
 
 def records(db: Rdict, options: Callable[[], ReadOptions]) -> Iterator[tuple[bytes, bytes]]:
-    """All records of an image as of now, in the order of their keys, the split ones put together; `options` are those
-    to read with. Raises DamagedDataError when a part is missing, and else what RocksDB raises."""
+    """Iterate over a snapshot of an image's records in key order, reassembling split ones. Raises DamagedDataError for
+    a missing part; RocksDB errors are not translated."""
     return _records(db.iter(options()), db.iter(options()))
 
 
@@ -81,24 +79,24 @@ def _records(iterator: RdictIter, parts: RdictIter) -> Iterator[tuple[bytes, byt
             record = whole_record(parts, image_key, record)
         yield image_key, record
         step()
-    # An iterator that meets damage ends early, and says so only here.
+    # Corruption ends iteration early and is reported only here.
     iterator.status()
 
 
 def whole_record(parts: RdictIter, key: bytes, record: bytes) -> bytes:
-    """A record, put together if it is split; `parts` is an iterator of the image. Raises DamagedDataError, and what
-    RocksDB raises."""
+    """Return `record`, reassembled through the iterator `parts` if it is split. Raises DamagedDataError; RocksDB errors
+    are not translated."""
     if record[:1] != SPLIT_MARK:
         return record
     if len(record) != SPLIT.size:
-        raise DamagedDataError("a record of an image does not say how many parts it has")
+        raise DamagedDataError("a split image record has an invalid part count")
     _, count = SPLIT.unpack(record)
     found = []
     parts.seek(part_key(key, 0))
     for number in range(count):
         if not parts.valid() or parts.key() != part_key(key, number):
             parts.status()
-            raise DamagedDataError(f"a record of an image lacks its part {number + 1} of {count}")
+            raise DamagedDataError(f"an image record is missing part {number + 1} of {count}")
         found.append(parts.value())
         parts.next()
     return b"".join(found)

@@ -1,5 +1,5 @@
-"""A directory whose lock this process holds: a running node's alone (`directory`), or shared by those who look at a
-stopped one's (`stopped`)."""
+"""Base class for locked data directories: exclusive for a running node (`directory`), shared for inspection
+(`stopped`)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Self
 
 
 class LockedDirectory:
-    """A context manager that lets the lock go; how it is taken is its subclasses' business."""
+    """A context manager that releases the lock on exit. Subclasses acquire it."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -18,7 +18,7 @@ class LockedDirectory:
         """The descriptor of the file LOCK."""
 
     def close(self) -> None:
-        """Let the lock go."""
+        """Release the lock."""
         if self._lock is not None:
             os.close(self._lock)
             self._lock = None

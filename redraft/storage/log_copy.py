@@ -1,11 +1,11 @@
-"""A copy of what can be read of a damaged log store, made beside it to take its place (`log_store`).
+"""Copies the readable contents of a corrupt log store into a replacement (`log_store`).
 
-RocksDB cannot be rid of a damaged block: it reads even what was deleted when it merges files, and takes no write any
-more once that has failed. So the store is written anew. Terms, votes, the starts of the logs and the newest entries
-come from memory. Older entries are read one by one, since an iterator fails wherever any file is damaged.
-If a lost write exposes an entry that a later leader overwrote, its term gives it away, and it counts as unreadable.
+RocksDB cannot discard a corrupt block: compaction reads even deleted data, and its failure blocks all writes. The store
+must therefore be rewritten. Hard states, log starts and the newest entries come from memory. Older entries use point
+lookups, because corruption in any file breaks an iterator. An overwritten entry exposed by a lost write is recognized
+by its term and treated as unreadable.
 
-Invariant: a copy that is returned is durable, and was read once.
+Invariant: a returned copy is durable and has been read back once.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ BATCH_BYTES = 1 << 20
 
 
 class Old(NamedTuple):
-    """The damaged store. Its sideloaded entries are ordinary ones in the copy."""
+    """The corrupt store. Its sideloaded entries are stored inline in the copy."""
 
     db: Rdict
     read: PointerReader
 
 
 class Copy(NamedTuple):
-    """What became of a copy."""
+    """The result of copying a log store."""
 
     sequence: int
     """The sequence number of its last write."""
@@ -55,9 +55,9 @@ class Copy(NamedTuple):
 def copy_log(
     old: Old, groups: Iterable[GroupLog], path: Path, options: Options, encode_entry: EntryEncoder, reason: str
 ) -> Copy:
-    """Make a store at `path` of the groups' logs, which are in `old`; `reason` says how that is damaged. Raises
-    StorageError, and DamagedDataError where the copy is damaged too."""
-    doing = f"{reason}; writing the log anew in {path}"
+    """Copy the groups' logs from `old` to a new store at `path`. `reason` describes the corruption. Raises
+    StorageError, or DamagedDataError if the copy is corrupt too."""
+    doing = f"{reason}; rebuilding the log in {path}"
     gaps: dict[GroupId, Gap] = {}
     with translated(doing):
         make_directory(path)
@@ -76,7 +76,7 @@ def copy_log(
 def _records(
     old: Old, log: GroupLog, encode_entry: EntryEncoder, gaps: dict[GroupId, Gap]
 ) -> Iterator[tuple[bytes, bytes]]:
-    """The records of a group; it notes in `gaps` what it has to leave out."""
+    """Yield a group's readable records and add the unreadable range to `gaps`."""
     group = log.group
     yield state_record(group, log.hard_state)
     yield state_record(group, log.start)
@@ -93,7 +93,7 @@ def _records(
 
 
 def _maybe_entry(old: Old, group: GroupId, index: Index) -> Entry | None:
-    """An entry, or None where it is damaged or missing."""
+    """Read an entry, or return None if it is corrupt or missing."""
     key = entry_key(group, index)
     try:
         with translated("reading the log"):
@@ -106,7 +106,7 @@ def _maybe_entry(old: Old, group: GroupId, index: Index) -> Entry | None:
 
 
 def _write(database: Rdict, records: Iterable[tuple[bytes, bytes]]) -> None:
-    """Put records into sorted files, durably."""
+    """Write the records and flush them to SST files."""
     batch, size = WriteBatch(raw_mode=True), 0
     for key, record in records:
         batch.put(key, record)
@@ -119,7 +119,7 @@ def _write(database: Rdict, records: Iterable[tuple[bytes, bytes]]) -> None:
 
 
 def _read_through(database: Rdict) -> None:
-    """Have RocksDB compare the checksums of all blocks."""
+    """Scan the database so that RocksDB verifies every block checksum."""
     iterator = database.iter()
     iterator.seek_to_first()
     while iterator.valid():

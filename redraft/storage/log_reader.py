@@ -1,7 +1,6 @@
-"""A node's log store that is only read (see `log_store`), as far as it can be.
+"""Read-only access to a possibly corrupt log store (see `log_store`).
 
-What is damaged does not end the reading: entries that are missing or whose block cannot be read are a `Hole` among the
-others. What an entry's data means is not this floor's business.
+Reading continues past corruption: missing or unreadable entries are reported as a `Hole`. Payloads are not decoded.
 """
 
 from __future__ import annotations
@@ -21,25 +20,25 @@ from redraft.storage.synced import read_promise
 
 LAST_NUMBER = (1 << 64) - 1
 MOST_FAILURES = 10_000
-"""Entries in a row that cannot be read: then the rest is given up. It is far more than a damaged block holds."""
+"""Consecutive unreadable entries after which the scan stops. Far more than one block holds."""
 _MISSING = "it is missing"
 _OVERWRITTEN = "only a version that a later leader may have overwritten is readable"
 
 
 class GroupState(NamedTuple):
-    """What a log store says of one group beside its entries."""
+    """A group's hard state and log bounds."""
 
     group: GroupId
     hard_state: HardState | None
-    """None when none was ever written."""
+    """None if the group never persisted a hard state."""
     start: SnapshotMeta
-    """The last entry that was let go."""
+    """The last compacted entry."""
     last: Index
-    """The last entry that is there, or the start's index when there is none."""
+    """The last stored index, or the compaction index if the log is empty."""
 
 
 class Hole(NamedTuple):
-    """Entries that should be there and cannot be read."""
+    """A range of missing or unreadable entries."""
 
     first: Index
     last: Index
@@ -47,7 +46,7 @@ class Hole(NamedTuple):
 
 
 class LogReader(Mirror):
-    """A log store. `damage` has in sentences what is wrong with it beside its entries; a node does not start then."""
+    """A read-only log store. `damage` describes store-level corruption, which prevents a node from starting."""
 
     def __init__(self, path: Path, *, past_damage: bool = False, only_sorted: bool = False) -> None:
         """Open the store at `path`. The flags are those of a Mirror. Raises StorageError, DamagedDataError."""
@@ -59,21 +58,23 @@ class LogReader(Mirror):
         found = self.db.latest_sequence_number()
         if found < promised:
             self.damage.append(
-                f"writes up to {promised} were synced, only those up to {found} can be read back:"
-                " a log file is damaged or cut short"
+                f"writes up to {promised} were synced, only those up to {found} can be read back: a log file is "
+                "corrupt or truncated"
             )
 
     def _promised(self) -> int:
         try:
             return read_promise(self.path).sequence
         except OSError as error:
-            self.damage.append(f"its file SYNCED, which tells what must be there, cannot be read: {error.strerror}")
+            self.damage.append(
+                f"its file SYNCED, which records the last synced write, cannot be read: {error.strerror}"
+            )
         except DamagedDataError as error:
             self.damage.append(str(error))
         return 0
 
     def groups(self) -> list[GroupState]:
-        """All groups in order. What cannot be read of them is added to `damage`."""
+        """Return the state of every group in id order. Read errors are added to `damage`."""
         hard_states: dict[GroupId, HardState] = self._states(b"H", HardState)
         starts: dict[GroupId, SnapshotMeta] = self._states(b"S", SnapshotMeta)
         found = []
@@ -84,7 +85,7 @@ class LogReader(Mirror):
         return found
 
     def _states(self, prefix: bytes, kind: Any) -> dict[GroupId, Any]:
-        """The records of a kind that there is one of for each group."""
+        """Read each group's state record with the key prefix `prefix`."""
         found = {}
         iterator = self.db.iter()
         iterator.seek(prefix)
@@ -119,7 +120,7 @@ class LogReader(Mirror):
         return Index(0)
 
     def entries(self, state: GroupState, first: Index, last: Index) -> Iterator[Entry | Hole]:
-        """A group's entries from `first` to `last`, as far as they should be there, in order."""
+        """Yield a group's entries and holes from `first` to `last`, within the log's bounds."""
         expected = Index(max(first, state.start.index + 1))
         last, read = min(last, state.last), partial(read_sideloaded, self.path)
         reason, needs_checksum = _MISSING, self._has_checksum(state.group, expected - 1)
@@ -151,10 +152,9 @@ class LogReader(Mirror):
             return False
 
     def _walk(self, group: GroupId, first: int) -> Iterator[tuple[Index, bytes] | str]:
-        """The indexes and records of entries from `first` on; and where one or more cannot be read, why.
+        """Yield (index, record) for entries from `first` on, or an error message where reading fails.
 
-        An iterator reads from all files at once, and is of no use while one of them is damaged at its place. There
-        entries are read one by one, until it is good again.
+        An iterator merges all files and fails if any is corrupt at its position, so point lookups bridge such ranges.
         """
         prefix = entry_key(group, 0)[:9]
         iterator = self.db.iter()
@@ -183,7 +183,7 @@ class LogReader(Mirror):
             iterator.seek(entry_key(group, first))
 
     def _trouble(self, iterator: Any) -> str | None:
-        """Why an iterator has ended, if that was not the end of the data."""
+        """Return the error that ended an iterator, or None at a normal end."""
         try:
             with self.told():
                 iterator.status()

@@ -1,19 +1,19 @@
-"""The records of the log store: what `log_store` writes, and whoever looks into a stopped node's log reads.
+"""The record format of the log store.
 
 ```
 E group(8) index(8)  →  term(8) kind(1) data crc(4)   an entry
 H group(8)           →  msgpack HardState             term, vote, commit
-S group(8)           →  msgpack SnapshotMeta          where the log begins: the last entry that was let go
+S group(8)           →  msgpack SnapshotMeta          the log start: the last compacted entry
 ```
 
-Numbers are big endian, so that the order of keys is the order of entries.
+Numbers are big endian, so key order is log order.
 
-An entry has a CRC-32 of its key, term, kind and data. RocksDB checks each block of its write-ahead log alone, so where
-a disk has written a block to the wrong place it joins the fragments of different entries and notices nothing. The bit
-`HAS_CHECKSUM` of the kind says that the checksum is there: directories of format 1 have entries without it. A
-misplaced block may take that bit away too, so an entry without a checksum is damaged if the one before it has one.
+Each entry has a CRC-32 of its key, term, kind and data. RocksDB verifies WAL blocks individually, so after a
+misdirected write it can silently join fragments of different entries. The `HAS_CHECKSUM` bit of the kind marks the
+checksum, which entries of directory format 1 lack. Corruption can clear that bit, so an entry without a checksum is
+corrupt if its predecessor has one.
 
-Where the kind has the bit `IS_SIDELOADED`, a pointer stands in the place of the data (`sideloaded`): from format 3 on.
+From format 3, the `IS_SIDELOADED` bit means that the record holds a pointer instead of the data (`sideloaded`).
 
 The `H` and `S` records are msgpack arrays with one extra element: a CRC-32 of the key and all preceding bytes. Older
 versions ignore that element, and their own records, which lack it, are accepted. Corruption that shortens the array
@@ -40,12 +40,12 @@ HAS_CHECKSUM = 0x80
 IS_SIDELOADED = 0x40
 CHECKSUM_BYTES = 4
 LONG_BYTES = 2048
-"""From this length on, anycrc is faster than zlib, which gives the same checksum: ten times for a large entry."""
+"""Length from which anycrc computes the same checksum faster than zlib; ten times faster for large entries."""
 _long_crc = anycrc.Model("CRC32").calc
 
 EntryEncoder = Callable[[bytes, Entry], bytes]
 PointerReader = Callable[[bytes], bytes]
-"""Returns the data that a pointer names. Raises DamagedDataError, StorageError."""
+"""Reads the payload that a sideload pointer refers to. Raises DamagedDataError, StorageError."""
 
 _encode = msgspec.msgpack.Encoder().encode
 State = TypeVar("State", HardState, SnapshotMeta)
@@ -65,12 +65,12 @@ def entry_key(group: GroupId, index: int) -> bytes:
 
 
 def place_of(key: bytes) -> tuple[GroupId, Index]:
-    """The group and the index that an entry's key names."""
+    """Parse an entry key into its group and index."""
     return GroupId(int.from_bytes(key[1:9], "big")), Index(int.from_bytes(key[9:], "big"))
 
 
 def crc_of(data: bytes, before: int = 0) -> int:
-    """The CRC-32 of some bytes, which follow others whose CRC-32 is `before`."""
+    """Return the CRC-32 of `data`, continuing from the running checksum `before`."""
     return (crc32 if len(data) < LONG_BYTES else _long_crc)(data, before)
 
 
@@ -83,14 +83,14 @@ def state_record(group: GroupId, state: HardState | SnapshotMeta) -> tuple[bytes
 
 def decode_state(key: bytes, record: bytes, kind: type[State]) -> State:
     """The hard state or log start stored under `key`. Raises DamagedDataError."""
-    damaged = f"group {place_of(key)[0]}'s record {key[:1].decode()} is damaged"
+    damaged = f"group {place_of(key)[0]}'s record {key[:1].decode()} is corrupt"
     try:
         state = msgspec.msgpack.decode(record, type=kind)
     except msgspec.MsgspecError as error:
         raise DamagedDataError(f"{damaged}: {error}") from error
     is_checksummed = record[0] > _FIXARRAY + len(kind.__struct_fields__)
     if is_checksummed and crc32(key + record[:-CHECKSUM_BYTES]) != int.from_bytes(record[-CHECKSUM_BYTES:]):
-        raise DamagedDataError(f"{damaged}: its checksum differs")
+        raise DamagedDataError(f"{damaged}: checksum mismatch")
     return state
 
 
@@ -105,13 +105,13 @@ def check_record(key: bytes, record: bytes) -> None:
 
 
 def encode_entry(key: bytes, entry: Entry) -> bytes:
-    """The record of an entry that is kept under `key`."""
+    """Encode the checksummed record for the entry stored under `key`."""
     head = ENTRY_HEAD.pack(entry.term, entry.kind | HAS_CHECKSUM)
     return b"".join((head, entry.data, crc_of(entry.data, crc32(key + head)).to_bytes(CHECKSUM_BYTES)))
 
 
 def encode_sideloaded(key: bytes, entry: Entry, pointer: bytes) -> bytes:
-    """The record of an entry whose data are where `pointer` says."""
+    """Encode the record of an entry whose payload is sideloaded at `pointer`."""
     record = ENTRY_HEAD.pack(entry.term, entry.kind | HAS_CHECKSUM | IS_SIDELOADED) + pointer
     return record + crc32(key + record).to_bytes(CHECKSUM_BYTES)
 
@@ -128,7 +128,7 @@ def encode_old_entry(key: bytes, entry: Entry) -> bytes:
 
 
 def has_checksum(record: bytes) -> bool:
-    """Whether an entry's record says that it has a checksum."""
+    """Whether an entry's record has the `HAS_CHECKSUM` bit."""
     return len(record) >= ENTRY_HEAD.size and record[ENTRY_HEAD.size - 1] >= HAS_CHECKSUM
 
 
@@ -137,13 +137,13 @@ def check_entry(key: bytes, record: bytes, *, needs_checksum: bool = False) -> N
     if has_checksum(record):
         checksum = crc32(memoryview(record)[:-CHECKSUM_BYTES], crc32(key))
         if checksum != int.from_bytes(record[-CHECKSUM_BYTES:]):
-            raise _damaged(key, "its checksum differs")
+            raise _damaged(key, "checksum mismatch")
     elif needs_checksum:
         raise _damaged(key, "its checksum is missing")
 
 
 def decode_entry(key: bytes, record: bytes, read: PointerReader, *, needs_checksum: bool = False) -> Entry:
-    """The entry that is kept under `key`. Raises DamagedDataError, StorageError."""
+    """Verify and decode the entry stored under `key`. Raises DamagedDataError, StorageError."""
     check_entry(key, record, needs_checksum=needs_checksum)
     try:
         term, kind = ENTRY_HEAD.unpack_from(record)
@@ -158,4 +158,4 @@ def decode_entry(key: bytes, record: bytes, read: PointerReader, *, needs_checks
 
 def _damaged(key: bytes, reason: str) -> DamagedDataError:
     group, index = place_of(key)
-    return DamagedDataError(f"reading the log: group {group}'s entry {index} is damaged ({reason})")
+    return DamagedDataError(f"reading the log: group {group}'s entry {index} is corrupt ({reason})")

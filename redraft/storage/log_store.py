@@ -1,35 +1,28 @@
-"""The Raft logs of all groups of a node, in one RocksDB: one write batch and one fsync a tick for all of them.
+"""The Raft logs of all of a node's groups in one RocksDB, with one write batch and one fsync per tick.
 
-The records are those of `log_records`. The data of large entries stand in files of their own (`sideloaded`), which
-takes one more fsync in a tick that has any.
+The format is in `log_records`. Large payloads go to separate files (`sideloaded`), at one extra fsync per tick.
 
-Durability. `write` puts the batch into RocksDB's write-ahead log without an fsync; `sync` is the fsync. Log files are
-recycled, which saves a third of each fsync (155 against 234 µs at the median in one run of 300, the file's length not
-changing).
+Durability. `write` appends to RocksDB's write-ahead log (WAL), and `sync` fsyncs it. WAL files are recycled so that
+their length does not change, which saves a third of each fsync (median 155 vs. 234 µs in one run of 300).
 
-Damage. RocksDB recovers to the last point at which its log is whole. A torn tail is what was never synced, and is
-dropped. A hole in the middle would drop synced entries just as silently, so the sequence number of each sync is also
-kept beside the log (`synced`): if less than that is recovered, acknowledged entries are missing, and the store refuses
-to open. The writes are counted too, since one that is missing among others may be a vote, or the last entry of a quiet
-group. Indexes must be contiguous, and each entry must match its checksum.
+Corruption at startup. RocksDB recovers the longest valid prefix of its WAL. That correctly drops an unsynced torn tail,
+but after a hole it would silently drop synced entries. The last synced sequence number is therefore stored separately
+(`synced`), and the store refuses to open if less is recovered. Writes are also counted, because a single missing one
+may be a vote or an idle group's last entry. Indexes must be contiguous and checksums valid.
 
-Looking changes nothing. What RocksDB drops it deletes, as soon as it opens a log for writing; so a store is looked at
-first, in a mirror, checked as a whole, and read from there until somebody writes (`open_for_writing`). A start that
-ends before that, for whatever reason, leaves every byte as it was. It costs that the write-ahead log, at most three
-write buffers, is read twice.
+Opening RocksDB for writing deletes whatever it could not recover. So the store is verified and read through a mirror
+until `open_for_writing`, and a startup that fails earlier changes nothing. The cost is reading the WAL, at most three
+write buffers, twice.
 
-Damage while the node runs. A read may meet a damaged block, and RocksDB refuses all writes once it has met one itself.
-Then the store is copied as far as it can be read (`log_copy`), and closed for good; the node's thread does nothing else
-meanwhile. The read or the write is tried once more in the copy, which stands beside the store and has a *gap* for what
-could not be read. The node closes the gaps (`node.loop.log_repair`). When none is left the copy is synced, the two
-directories change places in one step, and the damaged one is deleted. Until then a start finds the damaged store, and
-nothing of what was written since: the node must not take that for durable.
+Corruption at run time. A read may hit a corrupt block, and RocksDB refuses writes once it finds one itself. The
+readable contents are then copied to a sibling directory (`log_copy`), blocking the node's thread, and the operation is
+retried once on the copy. Unreadable entries leave *gaps*, which the node closes (`node.loop.log_repair`). The copy is
+then synced and atomically swapped in, and the corrupt store is deleted. Until the swap a restart would open the corrupt
+store, so the node must not treat writes to the copy as durable.
 
-After any other failed write or fsync nothing is accepted any more: what the kernel dropped cannot be written again.
+Any other failed write or fsync disables the store, because pages that the kernel dropped cannot be rewritten.
 
-Invariant: what a `GroupLog` says that it has is in the database.
-
-The file is long because reading, writing and replacing the database share its handle and its failure.
+Invariant: every entry that a `GroupLog` reports is in the database.
 """
 
 from __future__ import annotations
@@ -86,15 +79,15 @@ LAST_INDEX = 1 << 64
 RECYCLED_LOG_FILES = 4
 WRITE_BUFFER_BYTES = 8 << 20
 FILE_BYTES = 4 << 20
-"""The size of a sorted file. New entries lie between old ones and the hard states, so each compaction rewrites the
-neighbouring files. With RocksDB's 64 MB that takes two or three times the CPU."""
+"""Target SST file size. New entries sort between old entries and the hard states, so each compaction rewrites
+neighboring files. RocksDB's default of 64 MB costs two to three times the CPU."""
 
 Lock = AbstractContextManager[object]
 Pointers = dict[tuple[GroupId, Index], bytes]
 
 
 class GroupUpdate(NamedTuple):
-    """What one group must persist: entries replace whatever has their indexes or later ones."""
+    """State to persist for one group. The entries replace any at the same or higher indexes."""
 
     group: GroupId
     hard_state: HardState | None
@@ -102,13 +95,14 @@ class GroupUpdate(NamedTuple):
 
 
 class LogStore:
-    """All logs of one node. `sync` may run in another thread than the rest; everything else in one."""
+    """All Raft logs of one node. Single-threaded, except that `sync` may run in another thread."""
 
     _db: Rdict
-    """The database: that of the mirror until the store is written to. It is missing while nothing was ever written."""
+    """The database handle: the mirror's until opened for writing. Unset for a new store."""
 
     def __init__(self, path: Path, *, writes_checksums: bool = True, may_sideload: bool = True) -> None:
-        """Look at the store at `path`, or at the place for one. Raises StorageError, DamagedDataError."""
+        """Open and verify the store at `path` read-only; it need not exist yet. Raises StorageError,
+        DamagedDataError."""
         self.path = path
         self._encode_entry: EntryEncoder = encode_entry if writes_checksums else encode_old_entry
         self.may_sideload = may_sideload
@@ -120,16 +114,16 @@ class LogStore:
         self._found_sequence = 0
         self._mirror: Mirror | None = None
         self._synced: SyncedMark | None = None
-        """Tells how much is synced; None until the store is open for writing."""
+        """Records the last synced sequence number; None until the store is open for writing."""
         self._repair: Repair | None = None
         self.rebuilds = 0
         self._aside: Path | None = None
-        """Where the database is while it is a copy that has a gap."""
+        """The path of the temporary copy while it still has gaps."""
         self.after_replacement: list[Callable[[], None]] = []
-        """Called once when that copy has taken the place of the damaged store, before the node hears of it."""
+        """One-shot callbacks run after the copy replaces the corrupt store and before the node is notified."""
         self._syncing: Lock = nullcontext()
         self._writing_out: Lock = nullcontext()
-        """These two are held while another thread may use the database, which is not replaced meanwhile."""
+        """These two locks keep the database from being replaced while another thread uses it."""
         doing = f"opening the log {path}"
         with translated(doing):
             had_log = (path / "CURRENT").exists()
@@ -150,7 +144,7 @@ class LogStore:
 
     @classmethod
     def of(cls, directory: DataDirectory) -> LogStore:
-        """Look at a directory's store, which writes in that directory's format. Raises as the constructor does."""
+        """Open a data directory's store, using that directory's format. Raises StorageError, DamagedDataError."""
         return cls(
             directory.log_path, writes_checksums=directory.has_log_checksums, may_sideload=directory.may_sideload
         )
@@ -166,8 +160,8 @@ class LogStore:
             raise DamagedDataError(f"{doing}: {error}") from error
 
     def open_for_writing(self) -> None:
-        """Have what is written from now on kept. It is done by the first write too. Raises StorageError,
-        DamagedDataError, DirectoryInUseError."""
+        """Open the store for writing, as the first write also does. Raises StorageError, DamagedDataError,
+        DirectoryInUseError."""
         if self._synced is not None:
             return
         self._open(self.path)
@@ -185,7 +179,8 @@ class LogStore:
             database.close()
             synced.close()
             raise DamagedDataError(
-                f"{doing}: {self._found_sequence} writes were found, and {sequence} when it was opened for writing"
+                f"{doing}: verification found {self._found_sequence} writes, but opening for writing recovered only "
+                f"{sequence}"
             )
         self._db, self._synced = database, synced
 
@@ -202,8 +197,8 @@ class LogStore:
         promised = self._promise.sequence
         if sequence < promised:
             raise DamagedDataError(
-                f"{doing}: writes up to {promised} were synced, only those up to {sequence} can be read back:"
-                " a log file is damaged or cut short"
+                f"{doing}: writes up to {promised} were synced, only those up to {sequence} can be read back: a log "
+                "file is corrupt or truncated"
             )
         with self._told(doing):
             starts = self._scan_states(doing, b"S", SnapshotMeta)
@@ -211,7 +206,8 @@ class LogStore:
             found = self._scan_entries(doing, starts)
         if missing := mirror.count_missing_writes(promised):
             raise DamagedDataError(
-                f"{doing}: {missing} of the {promised} writes that were synced are missing: a file is damaged or gone"
+                f"{doing}: {missing} of the {promised} writes that were synced are missing: a file is corrupt or was "
+                "deleted"
             )
         for group in sorted({*starts, *hard_states, *found}):
             start = starts.get(group, SnapshotMeta())
@@ -228,7 +224,7 @@ class LogStore:
         while valid():
             yield key(), value()
             step()
-        # An iterator that meets damage ends early, and says so only here.
+        # Corruption ends iteration early and is reported only here.
         iterator.status()
 
     def _scan_states(self, doing: str, prefix: bytes, kind: type[State]) -> dict[GroupId, State]:
@@ -261,14 +257,14 @@ class LogStore:
                 with_checksums.add(group)
             last[group] = index
         if with_checksums:
-            # Whatever the directory's format says: an entry without one would count as damaged behind these.
+            # Regardless of the directory format: a later entry without a checksum would count as corrupt.
             self.begin_checksums()
         return last
 
     # Reading.
 
     def group(self, group: GroupId) -> GroupLog:
-        """A group's log, made when it is not there."""
+        """Return a group's log, creating it if needed."""
         if group not in self._groups:
             self._groups[group] = GroupLog(group, self.read)
             for each in self._groups.values():
@@ -276,7 +272,8 @@ class LogStore:
         return self._groups[group]
 
     def read(self, group: GroupId, low: Index, high: Index, max_bytes: int) -> list[Entry]:
-        """Entries from disk. Raises DamagedDataError for a hole, CompactedError where damage has cost the first."""
+        """Read entries from disk. Raises DamagedDataError for a hole, or CompactedError if `low` was lost to
+        corruption."""
         try:
             return self._read(group, low, high, max_bytes)
         except DamagedDataError as error:
@@ -306,7 +303,7 @@ class LogStore:
                     break
                 found.append(entry)
                 if index + 1 == high:
-                    # The next value may be large, and is not looked at.
+                    # Avoid reading the next value, which may be large.
                     break
         if len(found) < high - low and (not found or size <= max_bytes):
             raise DamagedDataError(f"reading the log: group {group} lacks the entry {low + len(found)}")
@@ -326,8 +323,8 @@ class LogStore:
                 own.on_added(entries)
 
     def _sideload(self, updates: Sequence[GroupUpdate]) -> Pointers:
-        """Make the data of one group's large entries durable: with those of several, a tick would have an fsync for
-        each. Raises StorageError; then nothing is accepted any more."""
+        """Durably sideload the large entries of at most one group, since each group costs an fsync. Raises
+        StorageError, which disables the store."""
         for group, _, entries in updates:
             large = [each for each in entries if len(each.data) > SIDELOADED_BYTES]
             if large and self.may_sideload and not self.is_aside:
@@ -351,8 +348,8 @@ class LogStore:
                 first, end = entries[0].index, own.last_index() + 1
                 if not own.start.index < first <= end or entries[-1].index - first != len(entries) - 1:
                     raise StorageError(
-                        f"writing the log: the entries {first} to {entries[-1].index} of group {group} are not"
-                        f" contiguous with those that it has, {own.first_index()} to {own.last_index()}"
+                        f"writing the log: the entries {first} to {entries[-1].index} of group {group} are not "
+                        f"contiguous with the stored entries {own.first_index()} to {own.last_index()}"
                     )
                 if first < end:
                     batch.delete_range(entry_key(group, first), entry_key(group, end))
@@ -366,8 +363,7 @@ class LogStore:
         return batch
 
     def restore(self, group: GroupId, start: SnapshotMeta) -> None:
-        """Begin a group's log anew after `start`, without any entry: a snapshot was installed, or all is let go. Not
-        synced."""
+        """Reset a group's log to be empty after `start`, on snapshot installation or replica removal. Not synced."""
         own = self.group(group)
         hard_state = structs.replace(own.hard_state, commit=min(own.hard_state.commit, start.index))
 
@@ -377,14 +373,14 @@ class LogStore:
                 batch.put(*state_record(group, hard_state))
             return batch
 
-        self._write(make_batch, "beginning the log anew")
+        self._write(make_batch, "resetting the log")
         own.hard_state = hard_state
         own.on_restored(start)
         self._sideloaded.let_go(group, LAST_INDEX)
         self._maybe_replace_damaged()
 
     def drop_entries(self, group: GroupId, first: Index) -> None:
-        """Let go of a group's entries from `first` on, also of committed ones: some of them are unreadable."""
+        """Delete a group's entries from `first` on, even committed ones, because some are unreadable."""
         own = self.group(group)
         hard_state = structs.replace(own.hard_state, commit=min(own.hard_state.commit, Index(first - 1)))
         end = max(first, own.last_index()) + 1
@@ -395,15 +391,15 @@ class LogStore:
             batch.delete_range(entry_key(group, first), entry_key(group, end))
             return batch
 
-        # The write may find more damage, and that gap must not be taken for the one that is closed here.
+        # Close this gap first: the write may find more corruption and open a new one.
         own.hard_state = hard_state
         own.on_dropped(first)
         self._write(make_batch, "dropping entries of the log")
         self._maybe_replace_damaged()
 
     def compact(self, group: GroupId, index: Index, conf: ConfState) -> None:
-        """Let go of a group's entries up to and including `index`; not synced, since losing it is harmless.
-        Nothing is let go where that would leave a gap behind."""
+        """Delete a group's entries up to and including `index`, unless a gap would remain. Not synced, since losing a
+        compaction is harmless."""
         own = self.group(group)
         if index <= own.start.index:
             return
@@ -417,19 +413,19 @@ class LogStore:
         self._maybe_replace_damaged()
 
     def maybe_tidy(self) -> Callable[[], None] | None:
-        """If there are files of sideloaded entries that were let go, what removes them. That may run in any thread, and
-        raises StorageError."""
+        """Return a job that deletes obsolete sideloaded files, if there are any. It may run in any thread and raises
+        StorageError."""
         paths = self._sideloaded.take_unneeded()
         return partial(self._remove, paths) if paths else None
 
     def _remove(self, paths: list[Path]) -> None:
-        self.sync()  # else a start might find the entries without their data
+        self.sync()  # otherwise a restart could find the entries without their payloads
         for path in paths:
             with translated(f"deleting {path}"):
                 path.unlink(missing_ok=True)
 
     def _write(self, make_batch: Callable[[], WriteBatch], doing: str, *, may_renew: bool = True) -> None:
-        """Write a batch. RocksDB takes one only once, also when it refuses it: so a second try makes it again."""
+        """Write a batch. RocksDB consumes a batch even on failure, so a retry calls `make_batch` again."""
         self._check_usable()
         batch = make_batch()
         if self._synced is None:
@@ -444,7 +440,7 @@ class LogStore:
             self._write(make_batch, doing, may_renew=False)
 
     def sync(self) -> None:
-        """Make all that was written durable. Raises StorageError; then nothing is accepted any more."""
+        """Make all writes durable. Raises StorageError, which disables the store."""
         with self._syncing:
             self._check_usable()
             if self._synced is None:
@@ -458,7 +454,7 @@ class LogStore:
             self._synced.raise_to(sequence)
 
     def _fail(self, doing: str, error: Exception) -> NoReturn:
-        """Accept nothing any more, and raise `error` in redraft's words."""
+        """Disable the store and raise `error` as a StorageError."""
         try:
             with translated(doing):
                 raise error
@@ -468,18 +464,20 @@ class LogStore:
 
     def _check_usable(self) -> None:
         if self._failed is not None:
-            raise StorageError(f"the log takes nothing any more since a write failed: {self._failed}")
+            raise StorageError(f"the log accepts no more writes since a write failed: {self._failed}")
 
-    # Damage.
+    # Corruption.
 
     def survive_damage(self, repair: Repair, new_lock: Callable[[], Lock] = nullcontext) -> None:
-        """Make the store anew from now on when it is found damaged; until now that was an error like any other.
-        `new_lock` is needed where other threads use the store, and none may do so yet."""
+        """From now on, rebuild the store on corruption instead of failing.
+
+        Pass `new_lock` if other threads will use the store, and call this before they start.
+        """
         self._repair, self._syncing, self._writing_out = repair, new_lock(), new_lock()
 
     @property
     def is_aside(self) -> bool:
-        """Whether writes go to a copy that no start would find."""
+        """Whether writes go to a temporary copy that a restart would not use."""
         return self._aside is not None
 
     def wal_writes(self) -> range:
@@ -513,7 +511,7 @@ class LogStore:
         return True
 
     def rebuild(self, reason: str) -> None:
-        """Go on with a copy of the damaged store. Raises StorageError; then nothing is accepted any more."""
+        """Switch to a copy of the corrupt store. Raises StorageError, which disables the store."""
         assert self._repair is not None
         assert self._synced is not None
         self._check_usable()
@@ -527,7 +525,7 @@ class LogStore:
             except StorageError:
                 shutil.rmtree(aside, ignore_errors=True)
                 raise
-            self._close_files(f"closing the damaged log {self.path}")
+            self._close_files(f"closing the corrupt log {self.path}")
             self._synced = None
             self._sync_damaged()
             self._sideloaded.forget_all()
@@ -543,8 +541,8 @@ class LogStore:
         self._maybe_replace_damaged()
 
     def _sync_damaged(self) -> None:
-        """Make durable what the closed store has: a start finds it until it is replaced. Raises StorageError."""
-        with translated(f"syncing the damaged log {self.path}"):
+        """Sync the closed corrupt store, which a restart would use until it is replaced. Raises StorageError."""
+        with translated(f"syncing the corrupt log {self.path}"):
             for path in self.path.glob("*.log"):
                 sync_file(path)
             sync_directory(self.path)
@@ -555,13 +553,13 @@ class LogStore:
         self._open(path)
 
     def _maybe_replace_damaged(self) -> None:
-        """Have the copy take the place of the damaged store, if there is one and it has no gap. Raises StorageError;
-        then nothing is accepted any more."""
+        """Replace the corrupt store with its copy once no gaps remain. Raises StorageError, which disables the
+        store."""
         aside = self._aside
         if aside is None or any(each.has_gap() for each in self._groups.values()):
             return
         self.sync()
-        doing = f"replacing the damaged log {self.path}"
+        doing = f"replacing the corrupt log {self.path}"
         with self._syncing, self._writing_out:
             self._failed = doing
             sequence = self._db.latest_sequence_number()
@@ -576,29 +574,29 @@ class LogStore:
         assert self._repair is not None
         self._repair.on_replaced()
         self._delete_copies()
-        log.warning("the log of this node was made anew, and is whole")
+        log.warning("Raft log rebuilt; the corrupt files were replaced")
 
     def _delete_copies(self) -> None:
-        """Delete what stands beside the store: damaged stores, and copies that were not used."""
+        """Delete leftover corrupt stores and unused copies."""
         for path in self.path.parent.glob(f"{self.path.name}.aside-*"):
             with translated(f"deleting {path}"):
                 shutil.rmtree(path)
 
-    # The rest.
+    # Memory, statistics and shutdown.
 
     def memory_bytes(self) -> int:
-        """What the newest entries take, and RocksDB's write buffers."""
+        """Return the size of the entry caches and RocksDB's write buffers."""
         buffers = memtable_bytes(self._db) if self._synced is not None else 0
         return buffers + sum(group.memory_bytes() for group in self._groups.values())
 
     def empty_memory(self) -> None:
-        """Keep no entry of any group in memory."""
+        """Clear the shards' entry caches."""
         for group in self._groups.values():
             group.empty_memory()
 
     def write_out(self) -> None:
-        """Have RocksDB write into a file what it keeps of the log in memory, 8 MB and more. It takes some 60 ms, in any
-        thread; others go on. Raises StorageError."""
+        """Flush RocksDB's write buffers (8 MB or more) to disk. Takes about 60 ms, in any thread, without blocking
+        others. Raises StorageError."""
         with self._writing_out, translated(f"writing the log {self.path}"):
             if self._synced is not None and self._failed is None:
                 self._db.flush()
@@ -621,7 +619,7 @@ class LogStore:
             group.check()
 
     def close(self) -> None:
-        """Close the files; what was not synced is synced first if nothing failed. Raises StorageError."""
+        """Sync the store, unless it has failed, and close it. Raises StorageError."""
         if self._synced is None:
             self._close_mirror()
             return
@@ -651,7 +649,7 @@ def _options() -> Options:
 
 
 def _cut(group: GroupId, start: SnapshotMeta, first: int, last: int) -> WriteBatch:
-    """The batch by which a group's log begins after `start`, without the entries from `first` to `last`."""
+    """Build a batch that sets a group's log start and deletes the entries from `first` to `last`."""
     batch = WriteBatch(raw_mode=True)
     batch.put(*state_record(group, start))
     batch.delete_range(entry_key(group, first), entry_key(group, last + 1))

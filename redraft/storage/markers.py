@@ -1,15 +1,15 @@
-"""The files beside a shard's image that tell of a replacement which is not finished.
+"""Marker files that record an unfinished replacement of a shard's image or log.
 
-A node writes them, and its next start does what is left (`server.store.shard_storage`). Whoever reads the directory of a
-stopped node must heed them, too (`stopped`).
+Startup completes the marked operation (`server.store.shard_storage`). Offline readers must honor markers too
+(`stopped`).
 """
 
 SNAPSHOT_MARKER = "INSTALL"
-"""The file that says that the snapshot in `incoming` is to be the image."""
+"""Marks that the snapshot in `incoming` must replace the image."""
 CLEAR_MARKER = "CLEAR"
-"""The file that says that the image and the log are to go, since other nodes hold the shard."""
+"""Marks that the image and log must be deleted because the replica was removed."""
 RESTORE_MARKER = "RESTORE"
-"""The file that says where the log begins anew, while only the copy of a damaged log store knows that."""
+"""Holds the new log start while only the temporary copy of a corrupt log store records it."""
 NEW_IMAGE = "new-image"
 NEW_IMAGE_MARKER = "REPLACE"
-"""The file that says that the image in `new-image` is to take the place of the present one."""
+"""Marks that `new-image` must replace the current image."""

@@ -1,9 +1,8 @@
-"""A RocksDB directory that is read without a trace.
+"""Reads a RocksDB directory without modifying it.
 
-RocksDB, and rocksdict with it, write to a directory also when they open it for reading only; opened for writing, they
-drop what they cannot read. So they are shown a *mirror*, a temporary directory of symbolic links to the files; what
-they write is gone with it. It is how a stopped node's directory is looked into, and how a start looks before it touches
-anything.
+RocksDB and rocksdict write to a directory even in read-only mode, and in write mode they discard what they cannot read.
+They are therefore given a *mirror*: a temporary directory of symbolic links to the real files. Offline tools and the
+startup checks both use one.
 """
 
 from __future__ import annotations
@@ -37,9 +36,11 @@ class Mirror:
         only_sorted: bool = False,
         max_files: int = 0,
     ) -> None:
-        """Open the database at `path`, which is called `what` in errors. `past_damage`: what stands behind a damaged
-        place of the write-ahead log is read too; there are holes then. `only_sorted`: that log is not read at all.
-        `max_files` overrides the limit on open files. Raises StorageError, DamagedDataError."""
+        """Open the database at `path`, called `what` in errors. Raises StorageError, DamagedDataError.
+
+        `past_damage` skips corrupt WAL records and continues, leaving holes. `only_sorted` ignores the WAL. `max_files`
+        overrides the limit on open files.
+        """
         self.path = path
         self._doing = f"{doing} the {what} {path}"
         self._copy = ""
@@ -47,7 +48,7 @@ class Mirror:
         try:
             with self.told():
                 if not (path / "CURRENT").exists():
-                    raise DamagedDataError(f"{self._doing}: it is not there")
+                    raise DamagedDataError(f"{self._doing}: no database found")
                 self._copy = self._stack.enter_context(_temporary_directory(path))
                 for file in path.resolve().iterdir():
                     if file.name != _CHANGED_BY_READING and not (only_sorted and file.suffix == ".log"):
@@ -66,7 +67,7 @@ class Mirror:
 
     @contextmanager
     def told(self, doing: str = "") -> Iterator[None]:
-        """Raise what RocksDB raises in the block as a StorageError, with the real names of the files."""
+        """Translate RocksDB errors in the block to StorageError, with real paths instead of the mirror's."""
         try:
             with translated(doing or self._doing):
                 yield
@@ -76,14 +77,15 @@ class Mirror:
             raise
 
     def count_missing_writes(self, sequence: int) -> int:
-        """How many of the writes up to a sequence number are missing, at least. Raises StorageError, DamagedDataError.
+        """Return a lower bound on the missing writes up to `sequence`. Raises StorageError, DamagedDataError.
 
-        RocksDB passes in silence over a file of its write-ahead log that is gone, over zeroed blocks, and over a sorted
-        file that an older manifest does not name; its latest sequence number is right all the same. But each write has
-        a number, and a database that is only read keeps in one memtable all writes that no sorted file has.
-        The deletion of an empty range takes a number too, and would count as missing: nobody may write one.
+        RocksDB silently skips a missing WAL file, zeroed blocks, and an SST file absent from a stale manifest, yet
+        reports the right latest sequence number. But every write has a number, and a read-only database holds all
+        unflushed writes in one memtable, so they can be counted.
+
+        Never delete an empty range: it consumes a sequence number and would count as missing.
         """
-        with Mirror(self.path, "sorted files of", only_sorted=True) as sorted_files:
+        with Mirror(self.path, "SST files of", only_sorted=True) as sorted_files:
             flushed: int = sorted_files.db.latest_sequence_number()
         replayed = self.db.property_int_value("rocksdb.num-entries-active-mem-table") or 0
         return max(0, sequence - flushed - replayed)
@@ -102,7 +104,7 @@ class Mirror:
 
 
 def _temporary_directory(path: Path) -> tempfile.TemporaryDirectory[str]:
-    """A directory for a mirror: where temporary files are, or beside the database if no such place may be written."""
+    """Create a mirror's directory in the system's temporary location, or next to the database if that fails."""
     try:
         return tempfile.TemporaryDirectory(prefix="redraft-")
     except OSError:

@@ -1,14 +1,13 @@
-"""How many images of a node are open at once: each takes memory and descriptors, and of a thousand shards most rest.
+"""Limits a node's open images, each of which uses memory and file descriptors.
 
-Beyond `most`, images that nobody uses are closed, those first that were used longest ago. They are opened again when
-they are needed, which takes 30 ms or more. Below the limit, an image is closed when its shard rests and nobody has used
-it for a minute.
+Above the limit, unpinned images are closed in LRU order. Reopening one takes 30 ms or more. Below the limit, the image
+of a quiesced shard is closed after a minute without use.
 
-An image that is in use stays open beyond the limit, and a snapshot's copy is not counted. These are few: a node flushes
-four shards and sends four snapshots at a time (`server.transfer.snapshot_queue`), and each other node sends it one. Digests have
-no limit of their own: each client that waits for REDRAFT DIGEST holds one image open.
+Pinned images may exceed the limit, and snapshot copies are not counted. Both are few: a node runs four flushes and
+sends four snapshots at a time (`server.transfer.snapshot_queue`), and receives one per peer. Digests have no limit:
+each client waiting for REDRAFT DIGEST pins one image.
 
-Thread safety: whoever opens, closes or counts uses holds `lock`.
+Thread safety: hold `lock` to open, close, pin or unpin an image.
 """
 
 from __future__ import annotations
@@ -23,15 +22,15 @@ from rocksdict import Cache
 from redraft.storage.rocks import LEAST_OPEN_FILES
 
 MOST_OPEN = 256
-"""Where more shards than this are busy, an image is opened for each flush: that holds the node up for 30 ms or more."""
+"""Maximum open images. With more busy shards, each flush reopens an image and stalls the node for 30 ms or more."""
 FILES_OF_AN_IMAGE = LEAST_OPEN_FILES
-"""The descriptors that an open image takes at most. More are of little use, since images are read from end to end."""
+"""Maximum file descriptors per image. Images are read sequentially, so more would not help."""
 UNUSED_LOOKS = 60
-"""An image is closed when nobody has used it for so many calls of `close_unused`, of which there is one a second."""
+"""Calls of `close_unused` (one per second) after which an unused image is closed."""
 CLOSED_AT_A_TIME = 4
-"""So many are closed by one call: the node is held up meanwhile."""
+"""Maximum images closed per call, since closing stalls the node."""
 CACHE_BYTES = 4 << 20
-"""Blocks that all images of a node keep in memory together."""
+"""Size of the block cache shared by a node's images."""
 
 
 class Openable(Protocol):
@@ -40,10 +39,10 @@ class Openable(Protocol):
     def open_for_writing(self) -> None: ...
 
     def make_place(self) -> None:
-        """Make its directory, where there is none yet."""
+        """Create the image's directory if needed."""
 
     def rest(self) -> bool:
-        """Close it, unless somebody uses it; whether it is closed."""
+        """Close the image unless it is pinned. Return whether it is closed."""
 
 
 class OpenImages:
@@ -55,7 +54,7 @@ class OpenImages:
         self.cache = Cache(CACHE_BYTES)
         self.lock = nullcontext() if lock is None else lock
         self._open: dict[Openable, int] = {}
-        """The look after which each was used last. The one that was used longest ago comes first."""
+        """The open images in LRU order, each with the sweep count at its last use."""
         self._looks = 0
 
     def __len__(self) -> int:
@@ -71,13 +70,13 @@ class OpenImages:
             image.rest()
 
     def limit_files(self, files: int) -> None:
-        """Keep no more images open than fit into so many descriptors, and at least one."""
+        """Limit the open images to what fits in `files` descriptors, but at least one."""
         with self.lock:
             self.most = max(1, min(MOST_OPEN, files // FILES_OF_AN_IMAGE))
             self.close_surplus()
 
     def on_use(self, image: Openable) -> None:
-        """An image is open, and used now."""
+        """Mark an open image as the most recently used."""
         self._open.pop(image, None)
         self._open[image] = self._looks
         self.close_surplus()
@@ -90,7 +89,7 @@ class OpenImages:
                 surplus -= 1
 
     def close_unused(self, awake: Collection[Openable]) -> None:
-        """Close a few images that nobody has used for long, but none of the shards that are `awake`."""
+        """Close a few long-unused images, except those in `awake`."""
         with self.lock:
             self._looks += 1
             old = takewhile(lambda image: self._looks - self._open[image] >= UNUSED_LOOKS, self._open)
@@ -98,5 +97,5 @@ class OpenImages:
                 image.rest()
 
     def on_closed(self, image: Openable) -> None:
-        """An image is closed."""
+        """Stop tracking a closed image."""
         self._open.pop(image, None)

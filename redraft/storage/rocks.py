@@ -1,6 +1,6 @@
-"""RocksDB as redraft uses it: options, and its errors in redraft's words.
+"""Shared RocksDB options and error translation.
 
-rocksdict raises plain `Exception` with RocksDB's status text; `translated` is the one place where they are told apart.
+rocksdict raises plain `Exception` with RocksDB's status text. Only this module classifies those errors.
 """
 
 from __future__ import annotations
@@ -19,14 +19,17 @@ log = logging.getLogger("redraft.storage")
 
 MOST_OPEN_FILES = 256
 LEAST_OPEN_FILES = 20
-"""The lowest limit that RocksDB takes; half of it is for files other than sorted ones."""
+"""The lowest limit RocksDB accepts. Half is reserved for files other than SSTs."""
 _LOCKED = ("while lock file", "lock is already held", "lock hold by")
-"""What RocksDB says when another process, or this one, has a database open."""
+"""Fragments of RocksDB's errors for a database that is already open."""
 
 
 class _Translation:
-    """What `translated` returns. It is no generator: with one, from Python 3.12 on, what was raised would be part of a
-    cycle, and the iterators in its traceback would keep the database open until the garbage is collected."""
+    """The context manager behind `translated`.
+
+    A generator-based one would put the exception in a reference cycle from Python 3.12 on, and iterators in its
+    traceback would keep the database open until garbage collection.
+    """
 
     __slots__ = ("_doing",)
 
@@ -42,14 +45,14 @@ class _Translation:
 
 
 def translated(doing: str) -> _Translation:
-    """Raise what RocksDB raises in the block as a StorageError that says what was being done."""
+    """Return a context manager that re-raises RocksDB errors as StorageError, prefixed with `doing`."""
     return _Translation(doing)
 
 
 def translate(doing: str, error: Exception) -> StorageError:
-    """What RocksDB has raised, as a StorageError that says what was being done."""
+    """Convert a RocksDB error to the matching StorageError, prefixed with `doing`."""
     if isinstance(error, msgspec.MsgspecError):
-        return DamagedDataError(f"{doing}: a record is damaged ({error})")
+        return DamagedDataError(f"{doing}: a record is corrupt ({error})")
     if isinstance(error, OSError):
         kind = DiskFullError if error.errno in (errno.ENOSPC, errno.EDQUOT) else StorageError
         return kind(f"{doing}: {error.strerror or error}")
@@ -58,7 +61,7 @@ def translate(doing: str, error: Exception) -> StorageError:
     if "no space left" in low or "file too large" in low:
         return DiskFullError(f"{doing}: the disk is full ({text})")
     if "corruption" in low or "checksum" in low or "bad table magic" in low or "no such file" in low:
-        return DamagedDataError(f"{doing}: the data is damaged ({text})")
+        return DamagedDataError(f"{doing}: the data is corrupt ({text})")
     if any(words in low for words in _LOCKED):
         return DirectoryInUseError(f"{doing}: another process has it open ({text})")
     if "permission denied" in low:
@@ -74,28 +77,27 @@ def is_corruption(error: StorageError) -> bool:
 
 
 def close_database(database: Rdict, doing: str) -> None:
-    """Close a database. It may fail to write its memory to a sorted file (a full disk); nothing is lost by that, since
-    what counts is durable already, so it is only logged."""
+    """Close a database. A failed memtable flush (on a full disk) is only logged, since synced data is unaffected."""
     try:
         with translated(doing):
             database.close()
     except StorageError as error:
-        log.warning("%s; what was durable still is", error)
+        log.warning("%s; synced data is not affected", error)
 
 
 def memtable_bytes(database: Rdict) -> int:
-    """What the write buffers of a database take."""
+    """Return the size of a database's write buffers."""
     return database.property_int_value("rocksdb.size-all-mem-tables") or 0
 
 
 def most_open_files(limit: int) -> int:
-    """How many files a database keeps open in a process that may have so many descriptors."""
+    """Return a database's open file limit, given the process's descriptor `limit`."""
     most = MOST_OPEN_FILES if limit == resource.RLIM_INFINITY else min(MOST_OPEN_FILES, limit // 8)
     return max(LEAST_OPEN_FILES, most)
 
 
 def base_options() -> Options:
-    """What every database here has: small memory, checked data, few and small info logs."""
+    """Return the options common to all databases: low memory use, paranoid checks and small info logs."""
     options = Options(raw_mode=True)
     options.create_if_missing(True)
     options.set_paranoid_checks(True)
@@ -106,5 +108,5 @@ def base_options() -> Options:
     options.set_max_background_jobs(2)
     options.set_max_file_opening_threads(1)
     options.set_max_open_files(most_open_files(resource.getrlimit(resource.RLIMIT_NOFILE)[0]))
-    options.set_table_cache_num_shard_bits(0)  # else each of 64 parts keeps a file open, whatever the limit is
+    options.set_table_cache_num_shard_bits(0)  # otherwise each of 64 cache shards keeps a file open
     return options

@@ -1,12 +1,9 @@
-"""Reading what can be read of a damaged store, for `redraft repair`.
+"""Salvages the readable data from a corrupt store, for `redraft repair`.
 
-Of a log every entry has a place, so `log_reader` knows what is missing. An image's keys are known only by reading them:
-an iterator that meets a damaged block has no next key, and the keys in that block, and those that stand in other files
-between the same two keys, are lost without their names. So what is told of them is where they stood: behind the last
-key that could be read, and before the next.
+Log indexes are contiguous, so `log_reader` can list the missing entries. An image has no such index. A corrupt block
+loses its own keys and those of other files in the same range, and only the surrounding readable keys can be reported.
 
-The next key is looked for in two steps: ever farther from the damage, until there is a place that can be read, and then
-by halves, back towards the damage.
+The next readable key is found by seeking ever farther past the corruption, then bisecting back toward it.
 """
 
 from __future__ import annotations
@@ -32,18 +29,20 @@ class LostKeys(NamedTuple):
     """Keys of an image that cannot be read."""
 
     after: bytes
-    """The last key before them that could be read; empty at the image's beginning."""
+    """The last readable key before the range; empty at the start of the image."""
     before: bytes
-    """The first key behind them that could be read; empty at the image's end."""
+    """The first readable key after the range; empty at the end of the image."""
     reason: str
     key: bytes = b""
     """The lost key, if it is a single one whose name is known."""
 
 
 def open_log(path: Path, scratch: Path) -> tuple[LogReader, str]:
-    """A log store, as far as it can be read, and what is wrong with it as a whole, or nothing. Where it cannot be
-    opened, or lacks what was synced, a copy in `scratch` is read without its broken records, or else put in order by
-    RocksDB first, which drops all behind the damage. Raises StorageError, DamagedDataError."""
+    """Open a log store for salvage and return it with any store-level error. Raises StorageError, DamagedDataError.
+
+    If the store does not open or lacks synced writes, a copy in `scratch` is read without its broken records. The last
+    resort is RocksDB's own repair, which drops everything after the corruption.
+    """
     if not path.is_dir():
         raise DamagedDataError(f"the log {path} is missing: put it back, or restore a backup")
     try:
@@ -64,11 +63,11 @@ def open_log(path: Path, scratch: Path) -> tuple[LogReader, str]:
 
 
 def _reason(error: DamagedDataError) -> str:
-    return f"{error}; if more was written behind the last entry that is kept, it is lost"
+    return f"{error}; any writes after the last recovered entry are lost"
 
 
 def _put_in_order(path: Path, scratch: Path) -> LogReader:
-    with translated(f"putting a copy of the log {path} in order"):
+    with translated(f"repairing a copy of the log {path}"):
         for name in FILES:
             (scratch / name).unlink(missing_ok=True)
         Rdict.repair(str(scratch), base_options())
@@ -78,7 +77,7 @@ def _put_in_order(path: Path, scratch: Path) -> LogReader:
 
 
 def readable(image: ImageReader) -> Iterator[tuple[bytes, bytes] | LostKeys]:
-    """All records of an image that can be read, in the order of their keys, and between them what cannot."""
+    """Yield an image's readable records in key order, with `LostKeys` for each unreadable range."""
     place = last = b""
     while True:
         iterator = image.db.iter(ReadOptions())
@@ -114,7 +113,7 @@ def _trouble(image: ImageReader, iterator: Any) -> str:
 
 
 def _next_readable(image: ImageReader, last: bytes) -> bytes:
-    """The first key behind `last` that can be read; `FIRST_PART` when there is none."""
+    """Return the first readable key after `last`, or `FIRST_PART` if there is none."""
     bad, good = last + b"\0", b""
     for candidate in _farther(last):
         if (good := _key_at(image, candidate)) != b"":
@@ -132,7 +131,7 @@ def _next_readable(image: ImageReader, last: bytes) -> bytes:
 
 
 def _farther(key: bytes) -> Iterator[bytes]:
-    """Keys behind a given one, each farther away than the one before."""
+    """Yield seek targets increasingly far after `key`."""
     for length in range(len(key), 0, -1):
         if key[length - 1] != 0xFF:
             yield key[: length - 1] + bytes((key[length - 1] + 1,))
@@ -145,7 +144,7 @@ def _numbers(first: bytes, second: bytes) -> tuple[int, int]:
 
 
 def _key_at(image: ImageReader, place: bytes) -> bytes:
-    """The key at a place or behind it, `FIRST_PART` behind the last; empty where it cannot be read."""
+    """Return the first key at or after `place`: `FIRST_PART` past the end, or empty if unreadable."""
     iterator = image.db.iter(ReadOptions())
     iterator.seek(place)
     if iterator.valid():

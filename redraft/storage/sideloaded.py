@@ -1,14 +1,14 @@
-"""The data of large log entries, in plain files beside RocksDB's (CockroachDB calls such entries *sideloaded*).
+"""Stores large entry payloads in plain files next to RocksDB's (*sideloading*, as CockroachDB calls it).
 
-Theory. RocksDB writes a value to its write-ahead log, then to a sorted file, and again in each compaction. For an entry
-of half a megabyte that is much of all that a replica does. So such data are appended to a file `entries-NUMBER`,
-once, and the entry's record holds a *pointer* to them: file, offset, length and CRC-32 (`log_records`).
+RocksDB writes a value to its WAL, to an SST file, and again in each compaction. For a 512 KB entry that is much of a
+replica's work. Such payloads are instead appended once to a file `entries-NUMBER`, and the entry's record holds a
+*pointer*: file, offset, length and CRC-32 (`log_records`).
 
-The data are durable before the record is written. So a record whose data are missing or wrong is damaged, and never a
-torn tail. What a power cut leaves of data without a record is never read: each process begins files of its own.
+A payload is synced before its record is written, so a missing or invalid payload is corruption, never a torn tail.
+Payloads orphaned by a crash are never read, because each process starts new files.
 
-A file has entries of one group, or those of a quiet group would keep the files of a busy one. It is removed when the
-log has let go of them all, and that is durable (`log_store`).
+Each file belongs to one group, so that an idle group cannot pin a busy group's files. A file is deleted once all its
+entries are durably compacted (`log_store`).
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from redraft.storage.log_records import crc_of
 from redraft.storage.rocks import translated
 
 SIDELOADED_BYTES = 256 << 10
-"""An entry with more data is sideloaded. For a smaller one the further fsync would cost more than is saved."""
+"""Payloads above this size are sideloaded. For smaller ones the extra fsync costs more than it saves."""
 FILE_BYTES = 16 << 20
-"""A file of this size takes no more."""
+"""Size at which a new file is started."""
 PREFIX = "entries-"
 POINTER = struct.Struct(">QQQI")
 """File number, offset, length and CRC-32."""
@@ -41,12 +41,12 @@ def numbers_in(directory: Path) -> list[int]:
 
 
 def path_of(directory: Path, number: int) -> Path:
-    """Where a file is."""
+    """Return the path of the sideloaded file with this number."""
     return directory / f"{PREFIX}{number:06d}"
 
 
 def read_sideloaded(directory: Path, pointer: bytes) -> bytes:
-    """The data that a pointer names. Raises DamagedDataError, StorageError."""
+    """Read and verify the payload at `pointer`. Raises DamagedDataError, StorageError."""
     number, offset, length, crc = POINTER.unpack(pointer)
     path = path_of(directory, number)
     with translated(f"reading {path}"):
@@ -57,7 +57,7 @@ def read_sideloaded(directory: Path, pointer: bytes) -> bytes:
         except FileNotFoundError:
             raise DamagedDataError(f"the file {path.name} is missing") from None
     if len(data) < length or crc_of(data) != crc:
-        raise DamagedDataError(f"its data in the file {path.name} are cut short, or their checksum differs")
+        raise DamagedDataError(f"its payload in the file {path.name} is truncated or has a wrong checksum")
     return data
 
 
@@ -72,7 +72,7 @@ class SideloadedFiles:
         """For each group, its files by number, each with the last entry that has data in it."""
         self._pointers: dict[GroupId, dict[Index, bytes]] = {}
         self._open: dict[GroupId, int] = {}
-        """For each group, the number of the file that takes more."""
+        """The number of the file that each group is appending to."""
 
     def add(self, group: GroupId, entries: Sequence[Entry]) -> dict[tuple[GroupId, Index], bytes]:
         """Write the data of a group's entries, durably, and return their pointers. Raises OSError."""
@@ -90,14 +90,14 @@ class SideloadedFiles:
             os.fdatasync(file.fileno())
             if file.tell() >= FILE_BYTES:
                 del self._open[group]
-                # Hardly anybody reads it again, and the kernel fills freed pages in half the time of new ones.
+                # The file is rarely read again, and the kernel fills freed pages twice as fast as new ones.
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         if is_new:
             sync_directory(self._directory)
         return pointers
 
     def note(self, group: GroupId, index: Index, pointer: bytes) -> None:
-        """An entry needs the file that its pointer names."""
+        """Register an entry's reference to a sideloaded file."""
         number, files = POINTER.unpack(pointer)[0], self._last_entries.setdefault(group, {})
         files[number] = max(index, files.get(number, index))
         self._unneeded.discard(number)
@@ -108,7 +108,7 @@ class SideloadedFiles:
         return [pointer for pointers in self._pointers.values() for pointer in pointers.values()]
 
     def let_go(self, group: GroupId, end: int) -> None:
-        """A group's log has no entry up to and including `end` any more."""
+        """Release a group's entries up to and including `end`."""
         self._pointers[group] = {index: each for index, each in self._pointers.get(group, {}).items() if index > end}
         files = self._last_entries.get(group, {})
         for number in [number for number, last in files.items() if last <= end]:
@@ -123,5 +123,5 @@ class SideloadedFiles:
         return [path_of(self._directory, number) for number in numbers]
 
     def forget_all(self) -> None:
-        """The files belong to a damaged store, and go with it. Their numbers are not used again."""
+        """Stop tracking all files, which are deleted with the corrupt store. Their numbers are not reused."""
         self._unneeded, self._last_entries, self._open, self._pointers = set(), {}, {}, {}

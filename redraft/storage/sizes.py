@@ -1,4 +1,4 @@
-"""How large files are that come and go, for figures that people read."""
+"""Best-effort directory sizes for statistics."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from pathlib import Path
 
 
 def bytes_of_files(directory: Path) -> int:
-    """Bytes of the files of a directory. What cannot be looked at (it has just gone, or the process has no descriptor
-    left) is not counted: nothing depends on it."""
+    """Return the total size of a directory's files. Errors (a deleted file, no free descriptor) are ignored, since the
+    result is only informational."""
     total = 0
     try:
         for file in directory.iterdir():

@@ -1,7 +1,7 @@
-"""A stopped node's directory, opened to be looked at: nothing in it changes, not even a file's time.
+"""Read-only access to a stopped node's data directory. Not even modification times change.
 
-The directory's lock is held, shared: several processes may look at once, and no node starts meanwhile. A node refuses
-to start from damaged files; here as much is read as can be, and what cannot is told (`log_reader`, `image_reader`).
+A shared lock allows concurrent readers and keeps a node from starting. Unlike a node, the readers continue past
+corruption and report it (`log_reader`, `image_reader`).
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from redraft.storage.markers import CLEAR_MARKER, NEW_IMAGE, NEW_IMAGE_MARKER, R
 
 
 class StoppedDirectory(LockedDirectory):
-    """A node's directory while the node does not run."""
+    """The data directory of a stopped node."""
 
     identity: NodeIdentity
 
     def __init__(self, path: Path) -> None:
-        """Lock the directory against a start. Raises UserError where no node has ever been, DirectoryInUseError,
+        """Take a shared lock on the directory. Raises UserError if it is not a data directory, DirectoryInUseError,
         StorageError, DamagedDataError."""
         super().__init__(path)
         try:
@@ -47,7 +47,7 @@ class StoppedDirectory(LockedDirectory):
         try:
             self._lock = os.open(self.path / "LOCK", os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:
-            # A copy without its lock: no node has run here.
+            # A copy without a lock file: no node has run here.
             return
         try:
             fcntl.flock(self._lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -67,23 +67,21 @@ class StoppedDirectory(LockedDirectory):
         return LogReader(self.path / "log")
 
     def image(self, group: GroupId) -> ImageReader:
-        """A shard's image, or the new one that the next start puts in its place. Raises StorageError,
-        DamagedDataError."""
+        """Open a shard's image, or its pending replacement. Raises StorageError, DamagedDataError."""
         is_replaced = self._has(group, NEW_IMAGE_MARKER) and self._has(group, NEW_IMAGE)
         return ImageReader(self.path / f"shard-{group}" / (NEW_IMAGE if is_replaced else "image"))
 
     def was_never_written(self, group: GroupId) -> bool:
-        """Whether a shard has the place for an image, and nothing there: a node with many shards does not open all."""
+        """Whether a shard's image directory exists but is empty. A node with many shards creates images lazily."""
         path = self.path / f"shard-{group}" / "image"
         return path.is_dir() and not any(path.iterdir())
 
     def installs_snapshot(self, group: GroupId) -> bool:
-        """Whether the node was stopped while it put a snapshot into the image's place, which its next start goes on
-        with."""
+        """Whether the node stopped during a snapshot installation, which the next startup completes."""
         return self._has(group, SNAPSHOT_MARKER)
 
     def has_obsolete_log(self, group: GroupId) -> bool:
-        """Whether the next start discards what the log has of a shard, and begins it anew."""
+        """Whether the next startup will discard the shard's log."""
         return any(self._has(group, name) for name in (SNAPSHOT_MARKER, CLEAR_MARKER, RESTORE_MARKER))
 
     def _has(self, group: GroupId, name: str) -> bool:

@@ -1,16 +1,16 @@
-"""What must be in the log: the highest sequence number known to be synced, in two files beside it.
+"""The SYNCED files, which record the log store's highest synced sequence number.
 
-RocksDB drops what it cannot read of its write-ahead log, be it a torn tail that was never synced or a hole. So whoever
-opens the log compares what was recovered with this number. It is kept in a mapped page, which costs no system call:
-after a power cut it may be old, never too new.
+RocksDB drops unreadable WAL data, whether an unsynced torn tail or corruption. Comparing the recovered sequence number
+with this one tells them apart. The number is written to a memory-mapped page without a system call, so after power loss
+it may be too low but never too high.
 
-The number has a checksum, since a raised bit in it would refuse whole data and a zeroed one would let everything pass,
-and stands in two files, of which one whole one is enough. Both are whole on disk before the first entry is, so that a
-file that cannot be read is never a file that was not written yet. Older versions wrote only the first file, without
-a checksum; such a file is believed, and is replaced when the log is first opened for writing.
+It has a checksum, because a flipped bit could reject an intact log and zeros would accept any. It is stored in two
+files, and one valid file suffices. Both are synced before the first entry, so an unreadable file always means
+corruption. Older versions wrote only the first file, without a checksum; that file is trusted and is replaced when the
+log is opened for writing.
 
 ```
-sequence number (8 bytes, little endian), CRC-32 of these bytes (4), zeros up to a page
+sequence number (8 bytes, little endian), its CRC-32 (4 bytes), zero padding to one page
 ```
 """
 
@@ -33,7 +33,7 @@ PAGE_BYTES = mmap.PAGESIZE
 
 
 class Promise(NamedTuple):
-    """What the files of a log say."""
+    """The contents of a log's SYNCED files."""
 
     sequence: int
     whole: tuple[bool, ...]
@@ -41,12 +41,12 @@ class Promise(NamedTuple):
 
 
 def record(sequence: int) -> bytes:
-    """The bytes with which a file says that all up to a sequence number is synced."""
+    """Encode a sequence number with its checksum."""
     return _RECORD.pack(sequence, zlib.crc32(NUMBER.pack(sequence)))
 
 
 def read_promise(log: Path) -> Promise:
-    """What must be in the log at the path. Raises DamagedDataError when nobody can tell, OSError."""
+    """Read a log's SYNCED files. Raises DamagedDataError if neither is usable, OSError."""
     heads = [_head(log / name) for name in FILES]
     told = [None if head is None else _number(head) for head in heads]
     numbers = [number for number in told if number is not None]
@@ -55,12 +55,12 @@ def read_promise(log: Path) -> Promise:
         return Promise(max(numbers), whole)
     first, *others = heads
     if not any(head is not None for head in heads):
-        raise DamagedDataError("its file SYNCED is missing, which tells what must be there")
+        raise DamagedDataError("its file SYNCED is missing, so lost writes cannot be detected")
     if first is not None and len(first) == _RECORD.size and not any(others):
         sequence, crc = _RECORD.unpack(first)
         if crc == 0:
             return Promise(sequence, whole)
-    raise DamagedDataError("its file SYNCED, which tells what must be there, is damaged, and so is its copy")
+    raise DamagedDataError("its file SYNCED and the copy are both corrupt, so lost writes cannot be detected")
 
 
 def _head(path: Path) -> bytes | None:
@@ -77,19 +77,19 @@ def _number(head: bytes) -> int | None:
 
 
 class SyncedMark:
-    """The two files of a log that is written."""
+    """Updates the SYNCED files of a writable log store."""
 
     def __init__(self, log: Path, promise: Promise) -> None:
-        """Make whole what is not, then map both. Raises OSError."""
+        """Rewrite any invalid file, then map both. Raises OSError."""
         self.sequence = promise.sequence
-        # The copy first: a first file without a checksum is believed only where there is no copy.
+        # Write the copy first: a primary file without a checksum is trusted only if there is no copy.
         for name, is_whole in reversed([*zip(FILES, promise.whole, strict=True)]):
             if not is_whole:
                 _make(log / name, promise.sequence)
         self._maps = [_mapped(log / name) for name in FILES]
 
     def raise_to(self, sequence: int) -> None:
-        """All up to `sequence` is synced. (Two threads may sync: the later one knows more.)"""
+        """Record that writes up to `sequence` are synced. Two threads may sync, so lower values are ignored."""
         if sequence > self.sequence:
             self.sequence = sequence
             data = record(sequence)
@@ -103,8 +103,8 @@ class SyncedMark:
 
 
 def _make(path: Path, sequence: int) -> None:
-    """Put a whole file in the place of what is there, durably. Its page has no hole: with one, a full disk would be a
-    SIGBUS at the first write."""
+    """Durably replace a SYNCED file. The page is fully allocated, or a full disk would cause SIGBUS on the first mapped
+    write."""
     new = path.with_name(path.name + ".new")
     with new.open("wb") as file:
         file.write(record(sequence).ljust(PAGE_BYTES, b"\0"))

@@ -73,7 +73,7 @@ class BatchReader:
     """Reassembles the batches of one file, and skips those with a corrupt fragment."""
 
     def __init__(self, path: Path, max_pieces: int | None = None) -> None:
-        """`max_pieces` bounds memory use: longer batches are abridged."""
+        """`max_pieces` bounds memory use: longer batches are truncated."""
         self._number = int(path.stem)
         self._max_pieces = max_pieces
         self._pieces: list[bytes] = []
