@@ -1,7 +1,6 @@
-"""The command table: every command declared beside its function, one file a family.
+"""The command table and the data commands, with one module per command group.
 
-Here live declarations and handlers: `(context, argv) -> reply`. A handler of a data command sees only its `Context`
-(keyspace, time, randomness, settings that do not differ between replicas); a handler of a session or server command
-is declared in `node/families/`, and sees `node.session_context.SessionContext`. Here may not live: sockets, encoding,
-routing.
+Each command is declared next to its handler, a function `(context, argv) -> reply`. A data command sees only its
+`Context`: the keyspace, time, randomness and settings, all identical on every replica. Session and server commands are
+declared in `node/commands/` and receive a `SessionContext`. Networking, reply encoding and routing do not belong here.
 """

@@ -1,7 +1,7 @@
-"""Commands of Redis 7.0 that are not here, and why: what a client that calls one is told.
+"""Unsupported Redis 7.0 commands, with the reason given to clients.
 
-The text begins as Redis's for an unknown command does, since libraries look at that to find out what a server can do.
-docs/compatibility.md gives the same reasons, which a test compares.
+The error starts like Redis's unknown-command error, which client libraries use for feature detection. A test checks
+that docs/compatibility.md gives the same reasons.
 """
 
 from __future__ import annotations

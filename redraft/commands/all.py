@@ -1,4 +1,4 @@
-"""Every family of data commands: importing this module declares them in `commands.table.TABLE`."""
+"""Importing this module registers all data commands in `commands.table.TABLE`."""
 
 from __future__ import annotations
 

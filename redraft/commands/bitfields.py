@@ -24,25 +24,25 @@ _bitfield = partial(command, group="bitmap", acl="bitmap", keys=(1, 1, 1), compl
 
 @dataclass(frozen=True, slots=True)
 class _Field:
-    """An integer's place in a string."""
+    """The type and bit offset of an integer within a string."""
 
     signed: bool
     width: int
     offset: int
-    """Its first bit."""
+    """The offset of the field's first bit."""
 
     @property
     def end_byte(self) -> int:
-        """The first byte after those that hold it."""
+        """The offset of the first byte after the field."""
         return (self.offset + self.width + 7) >> 3
 
     def read(self, value: StringValue) -> int:
-        """The integer. Bits beyond the end of the string count as zeros."""
+        """Read the field. Bits beyond the end of the string are zero."""
         number = self._window(value) >> self._shift & (1 << self.width) - 1
         return number - (1 << self.width) if self.signed and number >> self.width - 1 else number
 
     def write(self, buffer: bytearray, number: int) -> None:
-        """Set the integer, which fits, in a string that is long enough."""
+        """Write the field. The number must be in range and the buffer long enough."""
         ones = (1 << self.width) - 1
         window = self._window(buffer) & ~(ones << self._shift) | (number & ones) << self._shift
         start = self.offset >> 3
@@ -57,7 +57,7 @@ class _Field:
         return int.from_bytes(value[start : self.end_byte].ljust(self.end_byte - start, b"\0"), "big")
 
     def maybe_fitted(self, number: int, overflow: bytes) -> int | None:
-        """The number, made to fit in the way that OVERFLOW demands; None where it demands to fail."""
+        """Apply the OVERFLOW mode to a number. Returns None if it overflows under FAIL."""
         if self.signed:
             low, high = -(1 << self.width - 1), (1 << self.width - 1) - 1
         else:
@@ -85,7 +85,7 @@ class _Operation:
         if self.name == b"incrby":
             number = old + self.number
         else:
-            # As in Redis, an unsigned field takes a negative number for a large positive one.
+            # As in Redis, an unsigned field reinterprets a negative number as a large positive one.
             number = self.number if field.signed else self.number & parse.UINT64_MAX
         new = field.maybe_fitted(number, self.overflow)
         if new is None:

@@ -1,8 +1,8 @@
-"""Bits of strings (Redis: bitops.c): SETBIT, GETBIT, BITCOUNT, BITPOS, BITOP. BITFIELD stands in `bitfields`.
+"""Bitmap commands (Redis: bitops.c): SETBIT, GETBIT, BITCOUNT, BITPOS and BITOP. For BITFIELD see `bitfields`.
 
-Bit 0 is the most significant of a string's first byte, and beyond its end a string is all zeros. Long strings are
-worked on in slices that stay in the processor's caches, each as one large integer: to count the ones of a megabyte
-takes 1.3 ms, to combine two of them 2 ms.
+Bit 0 is the most significant bit of the first byte, and bits beyond the end of a string are zero. Long strings are
+processed in cache-sized slices, each as one big integer. Per megabyte, counting bits takes 1.3 ms and combining two
+strings 2 ms.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _bitmap = partial(command, group="bitmap", acl="bitmap", keys=(1, 1, 1))
 
 
 def bit_offset(data: bytes) -> int:
-    """A bit's place in a string."""
+    """Parse a bit offset. Raises CommandError."""
     offset = parse_int64(data)
     if offset is None or not 0 <= offset < MAX_STRING_BYTES * 8:
         raise CommandError(BIT_OFFSET)
@@ -43,8 +43,8 @@ def bit_offset(data: bytes) -> int:
 
 
 def grown_buffer(context: Context, key: bytes, size: int) -> tuple[bytearray, bool]:
-    """The string of a key, to be changed in place by this command: at least `size` bytes, zeros where there was
-    nothing; and whether it has grown. Clients that watch the key are not notified. Raises WRONGTYPE."""
+    """Return a key's string as a mutable buffer, zero-padded to `size` bytes, and whether it grew. Does not signal
+    watchers. Raises WRONGTYPE."""
     value = context.owned_string(key)
     if value is None:
         buffer = bytearray(size)
@@ -122,8 +122,8 @@ def _edges(value: StringValue, bits: range) -> tuple[int, int]:
 
 
 @_bitmap(
-    "BITCOUNT", -2, "readonly", since="2.6.0", summary="Count the ones in a string, or in a part of it",
-    complexity="O(N) where N is the number of bytes looked at.", access="RO access",
+    "BITCOUNT", -2, "readonly", since="2.6.0", summary="Count the set bits in a string or range",
+    complexity="O(N) where N is the number of bytes examined.", access="RO access",
     syntax="key index=[start end index_unit=[BYTE|BIT]^7.0.0]",
 )  # fmt: skip
 def bitcount(context: Context, argv: list[bytes]) -> Any:
@@ -146,8 +146,8 @@ def bitcount(context: Context, argv: list[bytes]) -> Any:
 
 
 @_bitmap(
-    "BITPOS", -3, "readonly", since="2.8.7", summary="Find the first one or zero in a string",
-    complexity="O(N) where N is the number of bytes looked at.", access="RO access",
+    "BITPOS", -3, "readonly", since="2.8.7", summary="Find the first 1 or 0 bit in a string",
+    complexity="O(N) where N is the number of bytes examined.", access="RO access",
     syntax="key bit index=[start end_index=[end index_unit=[BYTE|BIT]^7.0.0]]", traits="always_answers",
 )  # fmt: skip
 def bitpos(context: Context, argv: list[bytes]) -> Any:
@@ -168,7 +168,7 @@ def bitpos(context: Context, argv: list[bytes]) -> Any:
     found = _first(value, bits, bit)
     if found < bits.stop:
         return found
-    # A string goes on with zeros for ever, unless the range was given an end.
+    # Without an explicit end, the string is treated as padded with zeros.
     return -1 if bit or len(argv) > 4 else bits.stop
 
 
@@ -217,7 +217,7 @@ def bitop(context: Context, argv: list[bytes]) -> Any:
 
 
 def _combined(operation: Callable[[int, int], int], sources: list[StringValue], size: int) -> bytearray:
-    """The result for strings of up to `size` bytes, the shorter ones filled up with zeros."""
+    """Combine strings bitwise, zero-padding each to `size` bytes."""
     result = bytearray(size)
     for start in range(0, size, SLICE_BYTES):
         stop = min(start + SLICE_BYTES, size)

@@ -1,7 +1,7 @@
-"""Blocking commands of lists and sorted sets: each pops as its plain form does, or waits until it can.
+"""Blocking list and sorted set pops. Each behaves like its non-blocking form, but waits if there is no data.
 
-A command that waits is tried again by the executor when one of its keys holds something, with `context.serving` naming
-that key; it then looks at no other (blocked.c, handleClientsBlockedOnKeys).
+When a key gets data, the executor retries the command with `context.serving` set to that key, and the retry considers
+only that key (blocked.c, handleClientsBlockedOnKeys).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from redraft.values.sorted_set import SortedSet
 
 
 def timeout_ms(word: bytes) -> int:
-    """A timeout in seconds, with a fraction; 0 is for ever (timeout.c, getTimeoutFromObjectOrReply)."""
+    """Parse a timeout in fractional seconds; 0 means none (timeout.c, getTimeoutFromObjectOrReply)."""
     seconds = parse.maybe_strtod(word)
     if seconds is None:
         raise CommandError(errors.TIMEOUT_NOT_A_FLOAT)
@@ -33,8 +33,8 @@ def timeout_ms(word: bytes) -> int:
 
 
 def asked_again(argv: list[bytes], passed_ms: int) -> list[bytes]:
-    """The blocking command with its timeout shortened by `passed_ms`, to 1 ms at least. A command that waits for ever,
-    or whose timeout is invalid, is returned unchanged."""
+    """Rewrite a blocking command for a retry, reducing its timeout by `passed_ms` to no less than 1 ms. A zero or
+    invalid timeout is left unchanged."""
     name = argv[0].lower()
     in_ms = name.startswith(b"x")
     if in_ms:
@@ -73,9 +73,9 @@ def _pop(context: Context, argv: list[bytes], *, left: bool) -> Any:
 
 @_list(
     "BLPOP", -3, "write noscript blocking", since="2.0.0", keys=(1, -2, 1), access="RW access delete",
-    summary="Take the first element out of the first list that has one, or wait for one",
+    summary="Pop the head of the first non-empty list, blocking if all are empty",
     complexity="O(N) where N is the number of keys.", syntax="key... timeout",
-    history="6.0.0 The timeout may have a fraction", events="l lpop",
+    history="6.0.0 Accepts fractional timeouts", events="l lpop",
 )  # fmt: skip
 def blpop(context: Context, argv: list[bytes]) -> Any:
     return _pop(context, argv, left=True)
@@ -83,9 +83,9 @@ def blpop(context: Context, argv: list[bytes]) -> Any:
 
 @_list(
     "BRPOP", -3, "write noscript blocking", since="2.0.0", keys=(1, -2, 1), access="RW access delete",
-    summary="Take the last element out of the first list that has one, or wait for one",
+    summary="Pop the tail of the first non-empty list, blocking if all are empty",
     complexity="O(N) where N is the number of keys.", syntax="key... timeout",
-    history="6.0.0 The timeout may have a fraction", events="l rpop",
+    history="6.0.0 Accepts fractional timeouts", events="l rpop",
 )  # fmt: skip
 def brpop(context: Context, argv: list[bytes]) -> Any:
     return _pop(context, argv, left=False)
@@ -101,7 +101,7 @@ def _move(context: Context, argv: list[bytes], *, from_left: bool, to_left: bool
 
 @_list(
     "BLMOVE", 6, "write denyoom noscript blocking", since="6.2.0", keys=(1, 2, 1), access="RW access delete; RW insert",
-    summary="Move an element from one list to another, or wait for one",
+    summary="Move an element between lists, blocking if the source is empty",
     syntax="source destination wherefrom=(LEFT|RIGHT) whereto=(LEFT|RIGHT) timeout", events=lists.move_events,
 )  # fmt: skip
 def blmove(context: Context, argv: list[bytes]) -> Any:
@@ -110,8 +110,8 @@ def blmove(context: Context, argv: list[bytes]) -> Any:
 
 @_list(
     "BRPOPLPUSH", 4, "write denyoom noscript blocking", since="2.2.0", keys=(1, 2, 1),
-    access="RW access delete; RW insert", summary="Move a list's last element to the head of another, or wait for one",
-    syntax="source destination timeout", history="6.0.0 The timeout may have a fraction",
+    access="RW access delete; RW insert", summary="Move a list's tail to the head of another, blocking if it is empty",
+    syntax="source destination timeout", history="6.0.0 Accepts fractional timeouts",
     deprecated="6.2.0 `BLMOVE` with the `RIGHT` and `LEFT` arguments", events=lists.move_events,
 )  # fmt: skip
 def brpoplpush(context: Context, argv: list[bytes]) -> Any:
@@ -120,8 +120,8 @@ def brpoplpush(context: Context, argv: list[bytes]) -> Any:
 
 @_list(
     "BLMPOP", -5, "write blocking movablekeys", since="7.0.0", find_keys=numkeys_at(2), access="RW access delete",
-    summary="Take elements out of the first list that has some, or wait for some",
-    complexity="O(N+M) where N is the number of keys and M the number of elements taken.",
+    summary="Pop elements from the first non-empty list, blocking if all are empty",
+    complexity="O(N+M) for N keys and M popped elements.",
     syntax="timeout numkeys key... where=(LEFT|RIGHT) [COUNT count]", events=lists.pop_events,
 )  # fmt: skip
 def blmpop(context: Context, argv: list[bytes]) -> Any:
@@ -151,8 +151,8 @@ def _zpop(context: Context, argv: list[bytes], *, highest: bool) -> Any:
 
 @_zset(
     "BZPOPMIN", -3, "write noscript blocking fast", since="5.0.0", keys=(1, -2, 1), access="RW access delete",
-    summary="Take the member with the lowest score out of the first sorted set that has one, or wait for one",
-    complexity=_PER_MEMBER, syntax="key... timeout", history="6.0.0 The timeout may have a fraction",
+    summary="Pop the lowest-scored member of the first non-empty sorted set, blocking if all are empty",
+    complexity=_PER_MEMBER, syntax="key... timeout", history="6.0.0 Accepts fractional timeouts",
     events="z zpopmin",
 )  # fmt: skip
 def bzpopmin(context: Context, argv: list[bytes]) -> Any:
@@ -161,8 +161,8 @@ def bzpopmin(context: Context, argv: list[bytes]) -> Any:
 
 @_zset(
     "BZPOPMAX", -3, "write noscript blocking fast", since="5.0.0", keys=(1, -2, 1), access="RW access delete",
-    summary="Take the member with the highest score out of the first sorted set that has one, or wait for one",
-    complexity=_PER_MEMBER, syntax="key... timeout", history="6.0.0 The timeout may have a fraction",
+    summary="Pop the highest-scored member of the first non-empty sorted set, blocking if all are empty",
+    complexity=_PER_MEMBER, syntax="key... timeout", history="6.0.0 Accepts fractional timeouts",
     events="z zpopmax",
 )  # fmt: skip
 def bzpopmax(context: Context, argv: list[bytes]) -> Any:
@@ -171,7 +171,7 @@ def bzpopmax(context: Context, argv: list[bytes]) -> Any:
 
 @_zset(
     "BZMPOP", -5, "write blocking movablekeys", since="7.0.0", find_keys=numkeys_at(2), access="RW access delete",
-    summary="Take members out of the first sorted set that has some, or wait for some",
+    summary="Pop members from the first non-empty sorted set, blocking if all are empty",
     complexity="O(M*log(N)) where M is the number of members popped and N that of the sorted set.",
     syntax="timeout numkeys key... where=(MIN|MAX) [COUNT count]", events=sorted_set_pops.pop_events,
 )  # fmt: skip

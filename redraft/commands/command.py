@@ -1,10 +1,10 @@
-"""A command's declaration: what Redis's COMMAND and COMMAND DOCS report, and what a node must know of it besides.
+"""Command declarations: the metadata reported by COMMAND and COMMAND DOCS, plus what a node needs for dispatch.
 
-It is checked when it is made (`Command.__post_init__`), and serves whatever must know about a command without running
-it: routing (write, read or session; key positions), arity errors, COMMAND, ACL categories, WATCH and the documentation.
+A declaration is validated on construction. It drives routing, key extraction, arity checks, ACL categories, WATCH and
+the documentation.
 
-Kinds. `DATA_WRITE` goes through the log; `DATA_READ` is executed on the shard's keyspace; `SESSION` concerns the
-connection or the node and is executed by the node at once, in the client's order.
+There are three kinds of command. `DATA_WRITE` goes through the log. `DATA_READ` runs directly on the shard's keyspace.
+`SESSION` acts on the connection or the node, and runs locally in the client's order.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ FLAGS = (
 """Flags in the order in which COMMAND INFO shows them (Redis 7.0, server.c)."""
 _KNOWN_FLAGS = frozenset(FLAGS)
 LONGEST_BITS = 64
-"""No call takes 2**63 ns."""
+"""The number of power-of-two latency buckets, enough for durations up to 2**63 ns."""
 REDIS_CATEGORIES = (
     "keyspace",
     "read",
@@ -114,7 +114,7 @@ class Basis(enum.Enum):
     KEYSPACE = enum.auto()
     """Keys that it does not name."""
     RELOCATION = enum.auto()
-    """None; but it moves data away from a key, so the applied state says nothing about the writes behind it."""
+    """None, but the write moves data out of a key, so later writes cannot be estimated from the applied state."""
 
 
 class Growth(NamedTuple):
@@ -134,7 +134,7 @@ class Growth(NamedTuple):
 
 
 class KeyAccess(NamedTuple):
-    """One use of keys: Redis's flags, and a note for people."""
+    """The Redis key-spec flags of one key access, with a human-readable note."""
 
     flags: list[str]
     note: str
@@ -142,14 +142,15 @@ class KeyAccess(NamedTuple):
 
 @dataclass(eq=False)
 class Command:
-    """One command, or one sub-command of a container.
+    """The declaration of a command or subcommand.
 
-    `arity` counts the name (and the sub-command's); negative means "at least". `first_key`, `last_key` (negative: from
-    the end) and `key_step` are Redis's legacy key positions; a command whose keys they cannot name gives `find_keys`.
+    `arity` includes the command and subcommand names; a negative value is a minimum. `first_key`, `last_key` (negative
+    counts from the end) and `key_step` are Redis's legacy key positions. A command with movable keys provides
+    `find_keys`.
     """
 
     name: str
-    """Lower case, as in `client|kill`."""
+    """The full lower-case name, such as `client|kill`."""
     handler: Handler | None
     arity: int
     flags: frozenset[str]
@@ -162,40 +163,40 @@ class Command:
     key_step: int = 0
     find_keys: KeyFinder | None = None
     key_access: str = ""
-    """How keys are used, as Redis's key-spec flags: e.g. `RO access`, `RW update`, `OW update`, `RM delete`. Several
-    uses are parted by `;`, and a note on one stands behind `:`."""
+    """Redis key-spec flags, such as `RO access` or `OW update`. Specs are separated by `;`, and each may be followed by
+    `:` and a note."""
     categories: frozenset[str] = frozenset()
     tips: tuple[str, ...] = ()
     run: RunHandler | None = None
-    """Executes several calls in a row at once, for the same replies in less time; returns None if it does not apply to
-    them. For a tried command it may execute only the first few (`shard.speculation.Trial.begin_call`)."""
+    """Fast path for a run of calls: returns the same replies, or None if it does not apply. For a speculative command
+    it may execute only a prefix (`shard.speculation.Trial.begin_call`)."""
     level: int = FIRST
     """The feature level that introduced the command (`levels`)."""
     internal: bool = False
-    """Whether only nodes may put the command into the log. To clients it does not exist."""
+    """Whether only nodes may log the command. It is hidden from clients."""
     enabled_by: str = ""
-    """The option that lets clients call it: `yes`, `local` or `no` (Redis: allowProtectedAction)."""
+    """The option whose value (`yes`, `local` or `no`) gates the command (Redis: allowProtectedAction)."""
     syntax: str = ""
-    """Its arguments, as `commands.syntax` reads them."""
+    """The argument syntax, in the notation of `commands.syntax`."""
     history: str = ""
-    """What else changed in which version of Redis: `2.4.0 Takes several keys; 7.0.0 …`. (A new argument has its
-    version in `syntax`.)"""
+    """Behavior changes by Redis version: `2.4.0 Takes several keys; 7.0.0 …`. New arguments are versioned in `syntax`
+    instead."""
     deprecated: str = ""
     """The version that deprecated the command, and its replacement: ``6.2.0 `LMOVE` …``."""
     traits: frozenset[str] = frozenset()
-    """What a node must know of it (see `commands.traits`)."""
+    """Dispatch properties beyond Redis's flags (see `commands.traits`)."""
     joined: Joined | None = None
-    """How calls in a row are logged."""
+    """How to coalesce a run of calls into one logged command."""
     events: EventRule = ""
     """The keyspace events of the keys that it changes (`commands.events`)."""
     secrets: SecretFinder | None = None
     """Finds the positions of passwords in a call: SLOWLOG and MONITOR hide them."""
     changes_nothing: NoChange | None = None
-    """Of a write: whether a call changes nothing, so that it is executed as a read and costs no entry."""
+    """Detects no-op calls of a write, which are executed as reads and not logged."""
     strays: Strays | None = None
-    """Whether a call may look at keys that lie in other slots than those it names."""
+    """Detects calls that may access keys outside the slots of their declared keys."""
     blind_argc: int = 0
-    """With so many arguments it is a blind write: it replaces its first key, whatever that holds, and answers OK."""
+    """The argument count at which the command is a blind write: it overwrites its first key and replies OK."""
     subcommands: dict[bytes, Command] = field(default_factory=dict)
     growth: Growth | None = None
     """Set for writes whose size is not bounded by their request."""
@@ -204,32 +205,32 @@ class Command:
     kind: Kind = field(init=False)
     denies_oom: bool = field(init=False)
     may_change_nothing: bool = field(init=False)
-    """Whether it writes, and may change nothing as things are."""
+    """Whether the command is a write whose no-op calls can be detected in advance."""
     reply_tells: bool = field(init=False)
-    """Whether it reads one key, and a reply that is not null, empty or 0 means that the key exists."""
+    """Whether the command reads one key, and any reply other than null, empty or 0 implies that the key exists."""
     null_tells: bool = field(init=False)
-    """Whether, besides, a null reply means that the key does not exist."""
+    """Whether `reply_tells` holds and a null reply also implies that the key is missing."""
     looks: bool = field(init=False)
-    """Whether it is a write that looks some of its keys up as a read does, which counts as a hit or a miss."""
+    """Whether the command is a write whose key lookups count as keyspace hits and misses."""
     blocking: bool = field(init=False)
-    """Whether it may wait for its keys (see `blocks`)."""
+    """Whether the command can block on keys (see `blocks`)."""
     tried: bool = field(init=False)
-    """Whether the leader executes the command on trial (`shard.speculation`); set from its traits."""
+    """Whether the leader executes the command speculatively (`shard.speculation`)."""
     needs_leader: bool = field(init=False)
-    """Whether it needs the leader: data commands do, and session commands with the trait `for_leader`."""
+    """True for data commands, and for session commands with the `for_leader` trait."""
     goes_alone: bool = field(init=False)
-    """Whether the router must look at each call: the command is a session command, may wait, runs a script, or
-    walks through values."""
+    """Whether calls must be dispatched one at a time: true for session commands, blocking commands, scripts, and writes
+    that traverse whole values."""
     is_light: bool = field(init=False)
-    """Whether each call takes about as long as any other, and its reply is short, so that the calls of several clients
-    may be passed on together. (SET is light only without options, since GET makes it answer the old value.)"""
+    """Whether calls have a uniform cost and short replies, so that they can be batched across clients. SET qualifies
+    only without options, because GET returns the old value."""
     calls: int = 0
-    """How often this node has executed it for a client. `nanoseconds` is the time that all these calls took."""
+    """The number of client calls executed on this node. `nanoseconds` is their total duration."""
     passed_calls: int = 0
-    """How often another node has executed it for a client of this one."""
+    """The number of calls from this node's clients that another node executed."""
     nanoseconds: int = 0
     took: list[int] = field(default_factory=lambda: [0] * LONGEST_BITS, repr=False)
-    """How many calls took less than 2**b ns (and not less than half of that), by b; of calls in a row, their mean."""
+    """Latency histogram: bucket b counts durations in [2**(b-1), 2**b) ns. Calls in a run count at the run's mean."""
     rejected_calls: int = 0
     failed_calls: int = 0
 
@@ -252,7 +253,7 @@ class Command:
         elif "write" in self.flags or TRIED in self.traits:
             self.kind = Kind.DATA_WRITE
         elif "readonly" in self.flags:
-            # PFCOUNT: Redis calls it a read, though it keeps the count that it made in the value.
+            # Redis flags PFCOUNT as read-only, although it caches the cardinality in the value.
             self.kind = Kind.DATA_WRITE if self.key_access.startswith("RW") else Kind.DATA_READ
         else:
             self.kind = Kind.SESSION
@@ -274,16 +275,16 @@ class Command:
         self.goes_alone = self.kind is Kind.SESSION or self.blocking or may_take_long
 
     def copy(self) -> Command:
-        """The same declaration with counters of its own."""
+        """Copy the declaration, with fresh statistics."""
         twin = object.__new__(Command)
-        twin.__dict__.update(self.__dict__)  # to declare it anew would check it again
+        twin.__dict__.update(self.__dict__)  # the constructor would validate it again
         twin.calls = twin.passed_calls = twin.nanoseconds = twin.rejected_calls = twin.failed_calls = 0
         twin.took = [0] * LONGEST_BITS
         twin.subcommands = {name: sub.copy() for name, sub in self.subcommands.items()}
         return twin
 
     def public_subcommands(self) -> list[Command]:
-        """The sub-commands that clients may know of, in order of declaration."""
+        """The subcommands visible to clients, in declaration order."""
         return [sub for sub in self.subcommands.values() if not sub.internal]
 
     def accepts(self, argc: int) -> bool:
@@ -291,25 +292,25 @@ class Command:
         return argc == self.arity if self.arity > 0 else argc >= -self.arity
 
     def goes_with_others(self, argv: list[bytes]) -> bool:
-        """Whether this call of a write may be executed, or passed on, together with those of other clients."""
+        """Whether this write can be executed or forwarded in a batch with other clients' writes."""
         return self.is_light and (self.joined is None or len(argv) == -self.arity)
 
     def blocks(self, argv: list[bytes]) -> bool:
-        """Whether this call may wait: XREAD and XREADGROUP do so with BLOCK only."""
+        """Whether this call can block. XREAD and XREADGROUP block only with the BLOCK option."""
         return self.blocking and (BLOCKS_BY_OPTION not in self.traits or block_time_at(argv) > 0)
 
     @property
     def has_keys(self) -> bool:
-        """Whether a call may name keys. Some commands declare a shard channel in a key's position; that is no key."""
+        """Whether the command takes keys. A shard channel declared in a key position does not count."""
         return bool(self.first_key or self.find_keys) and self.key_access != "not_key"
 
     def accesses(self) -> list[KeyAccess]:
-        """How its keys are used: an access for each of them, or for all."""
+        """Parse `key_access` into one access per key, or a single one for all keys."""
         uses = [use.partition(":") for use in self.key_access.split(";")] if self.key_access else []
         return [KeyAccess(flags.split(), note.strip()) for flags, _, note in uses]
 
     def key_positions(self, argv: list[bytes]) -> list[int]:
-        """Indexes into `argv` of the keys. Raises CommandError where the arguments do not say (a bad numkeys)."""
+        """The indexes of the keys in `argv`. Raises CommandError for malformed arguments, such as a bad numkeys."""
         if self.find_keys is not None:
             return self.find_keys(argv)
         if not self.has_keys:
@@ -318,7 +319,7 @@ class Command:
         return list(range(self.first_key, last + 1, self.key_step))
 
     def shown(self, argv: list[bytes]) -> list[bytes]:
-        """The words of a call as SLOWLOG and MONITOR show them (Redis: redactClientCommandArgument)."""
+        """The arguments with secrets redacted, for SLOWLOG and MONITOR (Redis: redactClientCommandArgument)."""
         if self.secrets is None:
             return argv
         hidden = set(self.secrets(argv))

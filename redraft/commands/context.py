@@ -1,15 +1,15 @@
-"""What a data command's handler may see: the keyspace, the entry's time and randomness, and nothing else.
+"""The execution context of data commands: the keyspace, and the log entry's time and random seed.
 
-Theory: a handler runs on every replica at its own moment and must do the same everywhere. So it cannot reach a clock
-or a random source: `now_ms` is the time that the leader stamped into the log entry, `random` is seeded from the entry.
-A read gets the leader's present time instead.
+Each replica runs a handler at a different moment and must get the same result, so handlers have no access to a clock or
+to system randomness. `now_ms` is the timestamp that the leader put in the log entry, and `random` is seeded from the
+entry. Reads use the shard's current time instead.
 
 Rules for handlers:
 
-* `argv[0]` is the command's name; the arity was checked; keys are not yet;
-* raise CommandError (texts in `commands.errors`) *before* changing anything;
-* look keys up by `string`, `get`, `mutable`…, which hide or remove due keys and raise WRONGTYPE;
-* return a reply value (see `resp.reply`); never encode.
+* `argv[0]` is the command name. The arity has been checked, but not the keys.
+* Raise CommandError (see `commands.errors`) *before* changing anything.
+* Access keys through `string`, `get`, `mutable` and similar methods, which handle expiry and raise WRONGTYPE.
+* Return a reply value (see `resp.reply`), not encoded bytes.
 """
 
 from __future__ import annotations
@@ -32,11 +32,11 @@ from redraft.values.value import AnyValue, StringValue, Value
 V = TypeVar("V", bound=Value)
 
 STILL_WAITING: Any = object()
-"""What a blocking command returns that was tried again and found nothing."""
+"""Returned by a retried blocking command that must keep waiting."""
 
 
 class Context:
-    """The world of one data command."""
+    """The state available to a data command's handler."""
 
     __slots__ = (
         "_random",
@@ -62,51 +62,51 @@ class Context:
     def __init__(self, keyspace: Keyspace, *, writes: bool = True) -> None:
         self.keyspace = keyspace
         self.writes = writes
-        """Whether this is the context of writes, which every replica executes."""
+        """Whether this context applies logged writes, which every replica executes."""
         self.db: Database = keyspace.databases[0]
         """The selected database."""
         self.database = 0
-        """Its number."""
+        """The number of the selected database."""
         self.now_ms = 0
-        """The state's time, by which keys are there or gone: the entry's, or for a read the last one's."""
+        """The replicated time that decides expiry: this entry's timestamp, or the last entry's for a read."""
         self.clock_ms = 0
-        """The present, for what only tells of time: how long something has lasted, or will."""
+        """The current time, used only to report durations such as TTLs and idle times."""
         self.seed = 0
         self._random: Random | None = None
         self.in_transaction = False
-        """Whether nothing may block now: a blocking command answers as if its time were over."""
+        """Whether blocking is disallowed. A blocking command then replies as if it had timed out."""
         self.waiter_token: int | None = None
         """The token of the next command, if it blocks."""
         self.waiter_began_ms = 0
-        """Since when its client waits, if that has lost an earlier leader; else 0."""
+        """The original start time of a wait that is retried after a failover, otherwise 0."""
         self.serving: bytes | None = None
-        """The key that a blocked command is being tried again for: it may look at no other."""
+        """The key for which a blocked command is being retried. The retry must ignore its other keys."""
         self.replies = ReplyBudget()
-        """This node's limit on replies; nothing that is replicated may depend on it."""
+        """This node's reply size limit. Replicated state must not depend on it."""
         self.scripts: Any = None
-        """Runs scripts that only read; the node's."""
+        """The node's runner for read-only scripts."""
         self.key_cursors: KeyCursors | None = None
         """This node's key-ordered scans; only reads have them."""
         self.uses: KeyspaceUses | None = None
-        """When keys were used, as far as this replica knows; nothing that is replicated may depend on it."""
+        """This replica's LRU or LFU tracking. Replicated state must not depend on it."""
         self.call: Call | None = None
-        """Where the present command may tell events that its declaration cannot know; None: nobody wants to know."""
+        """Lets the current command emit keyspace events beyond its declared ones. None if events are not needed."""
         self.served: list[tuple[int, Any]] = []
-        """Waits that have ended: their tokens and replies, for whoever looks after the clients."""
+        """(token, reply) for each unblocked command, for the node to deliver."""
 
     def begin(self, now_ms: int, seed: int) -> None:
-        """Start a log entry, or a read: its time and the seed of its randomness."""
+        """Set the time and random seed for the next log entry or read."""
         self.now_ms = self.clock_ms = now_ms
         self.seed = seed
         self._random = None
         self.waiter_token = None
 
     def begin_reads(self, random: Random) -> None:
-        """Make this the context of reads: their randomness is the node's own, since no replica repeats a read."""
+        """Use the node's own random generator. This is safe for reads, which are not replicated."""
         self._random = random
 
     def select(self, database: int) -> None:
-        """Make `database` the one that the next commands work on."""
+        """Select the database for subsequent commands."""
         self.database = database
         try:
             self.db = self.keyspace.databases[database]
@@ -115,7 +115,7 @@ class Context:
 
     @property
     def random(self) -> Random:
-        """Randomness that is the same on every replica: seeded by the entry, drawn in log order."""
+        """A deterministic random generator, seeded by the entry and consumed in log order."""
         if self._random is None:
             self._random = Random(self.seed)
         return self._random
@@ -123,7 +123,7 @@ class Context:
     # Looking keys up.
 
     def get(self, key: bytes) -> AnyValue | None:
-        """The key's value of whatever type, for reading only; None when it does not exist."""
+        """The value at `key`, of any type, or None if it is missing. Read-only."""
         return self.db.get(key, self.now_ms)
 
     def exists(self, key: bytes) -> bool:
@@ -131,15 +131,15 @@ class Context:
         return self.db.exists(key, self.now_ms)
 
     def string(self, key: bytes) -> StringValue | None:
-        """The string at `key`, for reading only; None when there is no key. Raises WRONGTYPE."""
+        """The string at `key`, or None if it is missing. Read-only. Raises WRONGTYPE."""
         value = self.db.get(key, self.now_ms)
         if value is None or type(value) is bytes or isinstance(value, (bytes, bytearray)):
             return value
         raise CommandError(errors.WRONG_TYPE)
 
     def owned_string(self, key: bytes) -> StringValue | None:
-        """The string at `key` for a command that is about to write it: a key that is due is removed first, so that
-        its deadline does not outlive it. Raises WRONGTYPE."""
+        """Look up a string before writing it. An expired key is deleted first, so that the new value does not inherit
+        its TTL. Raises WRONGTYPE."""
         db = self.db
         if db.deadlines:
             db.drop_if_due(key, self.now_ms)
@@ -149,15 +149,15 @@ class Context:
         raise CommandError(errors.WRONG_TYPE)
 
     def collection(self, key: bytes, cls: type[V]) -> V | None:
-        """The collection at `key`, for reading only; None when there is no key. Raises WRONGTYPE."""
+        """The collection at `key`, or None if it is missing. Read-only. Raises WRONGTYPE."""
         value = self.db.get(key, self.now_ms)
         if value is None or isinstance(value, cls):
             return value
         raise CommandError(errors.WRONG_TYPE)
 
     def mutable(self, key: bytes, cls: type[V], *, told: bool = True) -> V | None:
-        """The collection at `key`, to be changed in place by this command (its type is checked first); None when
-        there is no key. Raises WRONGTYPE. Delete the key when the collection ends up empty."""
+        """The collection at `key` for in-place modification, or None if it is missing. Raises WRONGTYPE before any
+        change. The caller must delete the key if it empties the collection."""
         value = self.db.get(key, self.now_ms)
         if value is None:
             self.db.drop_if_due(key, self.now_ms)
@@ -167,8 +167,8 @@ class Context:
         return self.db.mutable(key, self.now_ms, told=told)  # type: ignore[return-value]
 
     def mutable_for_run(self, argvs: list[list[bytes]], cls: type[V]) -> V | None:
-        """The collection that each call of a run names first, and changes in place. None, and nothing is done, where
-        they name different keys, or the key holds no `cls`."""
+        """Like `mutable`, for a run of calls on one key. Does nothing and returns None if the keys differ or the key
+        does not hold a `cls`."""
         key = argvs[0][1]
         if argvs[-1][1] != key or [argv[1] for argv in argvs].count(key) < len(argvs):
             return None
@@ -189,9 +189,9 @@ class Context:
         needs_key: bool = False,
         instead: Any = NIL_ARRAY,
     ) -> Any:
-        """Have the present command wait until one of `keys` holds a value of `type_name`: return what this returns.
+        """Block the current command until one of `keys` holds a `type_name`. The handler must return the result.
 
-        The command will be tried again as `argv`, with `serving` naming the key. Where nothing may block the answer is
+        The command is later retried as `argv`, with `serving` set to the key. If blocking is not allowed, the reply is
         `instead`.
         """
         if self.serving is not None:
@@ -205,7 +205,7 @@ class Context:
         return waiter
 
     def delete(self, key: bytes) -> bool:
-        """Remove a key; whether it existed. A key that was due is removed too but did not exist."""
+        """Delete a key and return whether it existed. An expired key is deleted but counts as missing."""
         existed = self.db.exists(key, self.now_ms)
         self.db.delete(key)
         return existed

@@ -1,7 +1,7 @@
-"""Counters: strings that are numbers (Redis: t_string.c).
+"""Counter commands on numeric strings (Redis: t_string.c).
 
-INCR, DECR or INCRBY in a row are executed as a run: that takes a sixth of the time on one counter, 0.6 on a thousand,
-and 0.9 on a hundred thousand, where fetching them from memory takes most of it (measured).
+Runs of INCR, DECR or INCRBY have a fast path. Relative to single calls, it takes a sixth of the time on one counter,
+60% on a thousand, and 90% on a hundred thousand, where memory access dominates.
 """
 
 from __future__ import annotations
@@ -57,17 +57,17 @@ def _add_run(context: Context, keys: list[bytes], increments: Iterable[int]) -> 
 
 
 def incr_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
-    """INCRs in a row."""
+    """Fast path for a run of INCRs."""
     return _add_run(context, [argv[1] for argv in argvs], repeat(1))
 
 
 def decr_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
-    """DECRs in a row."""
+    """Fast path for a run of DECRs."""
     return _add_run(context, [argv[1] for argv in argvs], repeat(-1))
 
 
 def incrby_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
-    """INCRBYs in a row."""
+    """Fast path for a run of INCRBYs."""
     increments: list[int] = []
     for argv in argvs:
         increment = parse_int64(argv[2])
@@ -78,7 +78,7 @@ def incrby_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
 
 
 @command(
-    "INCR", 2, "write denyoom fast", group="string", since="1.0.0", summary="Add one to the integer of a key",
+    "INCR", 2, "write denyoom fast", group="string", since="1.0.0", summary="Increment a counter by one",
     keys=(1, 1, 1), access="RW access update", acl="string", run=incr_run, syntax="key", events="$ incrby",
 )  # fmt: skip
 def incr(context: Context, argv: list[bytes]) -> Any:
@@ -86,7 +86,7 @@ def incr(context: Context, argv: list[bytes]) -> Any:
 
 
 @command(
-    "DECR", 2, "write denyoom fast", group="string", since="1.0.0", summary="Take one from the integer of a key",
+    "DECR", 2, "write denyoom fast", group="string", since="1.0.0", summary="Decrement a counter by one",
     keys=(1, 1, 1), access="RW access update", acl="string", run=decr_run, syntax="key", events="$ incrby",
 )  # fmt: skip
 def decr(context: Context, argv: list[bytes]) -> Any:
@@ -94,7 +94,7 @@ def decr(context: Context, argv: list[bytes]) -> Any:
 
 
 @command(
-    "INCRBY", 3, "write denyoom fast", group="string", since="1.0.0", summary="Add to the integer of a key",
+    "INCRBY", 3, "write denyoom fast", group="string", since="1.0.0", summary="Add an integer to a counter",
     keys=(1, 1, 1), access="RW access update", acl="string", run=incrby_run, syntax="key increment", events="$ incrby",
 )  # fmt: skip
 def incrby(context: Context, argv: list[bytes]) -> Any:
@@ -102,7 +102,7 @@ def incrby(context: Context, argv: list[bytes]) -> Any:
 
 
 @command(
-    "DECRBY", 3, "write denyoom fast", group="string", since="1.0.0", summary="Take from the integer of a key",
+    "DECRBY", 3, "write denyoom fast", group="string", since="1.0.0", summary="Subtract an integer from a counter",
     keys=(1, 1, 1), access="RW access update", acl="string", syntax="key decrement", events="$ incrby",
 )  # fmt: skip
 def decrby(context: Context, argv: list[bytes]) -> Any:
@@ -114,7 +114,7 @@ def decrby(context: Context, argv: list[bytes]) -> Any:
 
 @command(
     "INCRBYFLOAT", 3, "write denyoom fast", group="string", since="2.6.0", acl="string",
-    summary="Add to the floating point number of a key", keys=(1, 1, 1), access="RW access update",
+    summary="Add a floating-point number to a counter", keys=(1, 1, 1), access="RW access update",
     syntax="key increment:double", events="$ incrbyfloat",
 )  # fmt: skip
 def incrbyfloat(context: Context, argv: list[bytes]) -> Any:

@@ -1,4 +1,4 @@
-"""A declaration as clients see it: the entries of COMMAND INFO and COMMAND DOCS (Redis: server.c)."""
+"""Builds the COMMAND INFO and COMMAND DOCS replies from declarations (Redis: server.c)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from redraft.commands.syntax import Argument
 from redraft.resp.reply import Map, SetReply, Status
 
 _FOR_DEVELOPERS = ("debug", "pfdebug", "pfselftest", "replconf", "restore-asking")
-"""What COMMAND DOCS calls `syscmd`."""
+"""The commands that COMMAND DOCS flags as `syscmd`."""
 
 
 def _statuses(words: Iterable[str]) -> list[Status]:
@@ -21,7 +21,7 @@ def _statuses(words: Iterable[str]) -> list[Status]:
 
 
 def entry(declared: Command) -> list[Any]:
-    """A command as COMMAND INFO shows it: ten elements."""
+    """A command's ten-element COMMAND INFO entry."""
     return [
         declared.name.encode(),
         declared.arity,
@@ -36,7 +36,7 @@ def entry(declared: Command) -> list[Any]:
     ]
 
 
-# Where keys stand.
+# Key specifications.
 
 _KEYS_COUNTED = [
     (b"type", b"keynum"),
@@ -57,7 +57,7 @@ def _key_range(last: int, step: int, limit: int = 0) -> list[Any]:
 
 
 def _key_specs(declared: Command) -> list[Any]:
-    """Where keys stand, as Redis's key specifications: one for each access that is declared."""
+    """A command's Redis key specifications, one per declared access."""
     specs: list[Any] = []
     accesses = declared.accesses()
     for number, access in enumerate(accesses):
@@ -97,11 +97,11 @@ def _key_specs(declared: Command) -> list[Any]:
     return specs
 
 
-# What a command is for.
+# Documentation.
 
 
 def documentation(declared: Command) -> Map:
-    """A command as COMMAND DOCS explains it."""
+    """A command's COMMAND DOCS entry."""
     found = Map(
         [
             (b"summary", declared.summary.encode()),
@@ -130,7 +130,7 @@ def documentation(declared: Command) -> Map:
 
 @cache
 def _arguments(line: str) -> list[Map]:
-    """A command's arguments for COMMAND DOCS. redis-cli asks for those of all commands whenever it starts."""
+    """The argument tree for COMMAND DOCS. Cached, because redis-cli requests all of them at every start."""
     return [_argument(argument) for argument in syntax.parse(line)]
 
 

@@ -1,9 +1,8 @@
-"""DUMP and RESTORE: a value in Redis's own payload format (Redis: cluster.c).
+"""DUMP and RESTORE, which use Redis's serialization format (Redis: cluster.c).
 
-What RESTORE takes lies in the log as it came; it is unpacked by every replica, and refused by all or by none.
+A RESTORE payload is logged unchanged. Every replica decodes it, and all accept or reject it alike.
 
-What this leaves out: access times and frequencies, which are not replicated. IDLETIME and FREQ are checked and then
-forgotten.
+IDLETIME and FREQ are validated but ignored, because LRU and LFU data is not replicated.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ COLLECTION_OVERHEAD = 4
 
 
 @command(
-    "DUMP", 2, "readonly", group="generic", since="2.6.0", summary="Get a key's value in Redis's payload format",
+    "DUMP", 2, "readonly", group="generic", since="2.6.0", summary="Serialize a value in Redis's format",
     complexity="O(N) where N is the number of members of a collection, or the bytes of a string.",
     keys=(1, 1, 1), access="RO access", acl="keyspace", tips=("nondeterministic_output",), syntax="key",
 )  # fmt: skip
@@ -60,11 +59,11 @@ _restores = partial(
 
 @_restores(
     "RESTORE", flags="write denyoom", group="generic", since="2.6.0",
-    summary="Make a key of a value in Redis's payload format",
+    summary="Create a key from a DUMP payload",
 )  # fmt: skip
 @_restores(
     "RESTORE-ASKING", flags="write denyoom asking", group="server", since="3.0.0", level=ASKING,
-    summary="The same, as a node of a Redis cluster says it on MIGRATE",
+    summary="The form of RESTORE that MIGRATE sends in Redis Cluster",
 )  # fmt: skip
 def restore(context: Context, argv: list[bytes]) -> Any:
     key = argv[1]

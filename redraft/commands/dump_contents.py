@@ -40,11 +40,11 @@ def content_of(value: AnyValue) -> Content:
         case Stream():
             return _content_of_stream(value)
         case _:
-            raise TypeError(f"a {value.type_name.decode()} has no contents")
+            raise TypeError(f"cannot serialize a {value.type_name.decode()}")
 
 
 def value_of(content: Content, limits: Thresholds) -> AnyValue:
-    """The value of these contents, encoded by these thresholds. It takes over the lists of the contents."""
+    """Build a value from decoded contents, taking ownership of their lists. `limits` selects the encoding."""
     match content:
         case StringContent(data):
             return data
@@ -102,7 +102,7 @@ def _stream_of(content: StreamContent, limits: Thresholds) -> Stream:
 
 
 def _nodes_of(told: contents.StreamNode, epoch: object, limits: Thresholds) -> list[Node]:
-    """The node as it was; or several, if it comes from a server whose nodes may be larger than those here."""
+    """Rebuild a stream node, splitting it if the source server allowed larger nodes."""
     most = limits.stream_node_max_entries
     if not most or len(told.entries) + told.deleted <= most:
         node = Node(epoch, told.first, told.entries[0][1])

@@ -1,4 +1,4 @@
-"""The error texts that several commands share, word for word as Redis 7.0 has it (shared.c, object.c, t_*.c)."""
+"""Shared error replies. Those that exist in Redis 7.0 match it exactly (shared.c, object.c, t_*.c)."""
 
 from __future__ import annotations
 
@@ -59,12 +59,12 @@ _OF_SLOTS = ("CROSSSLOT ", "CLUSTERDOWN ")
 
 
 def invalid_expire(command_name: bytes) -> CommandError:
-    """A time to live that is not positive or not representable, in the named command."""
+    """The error for a TTL that is not positive or overflows."""
     return CommandError(f"ERR invalid expire time in '{command_name.decode('latin-1').lower()}' command")
 
 
 def wrong_arity(command_name: str) -> CommandError:
-    """Too few or too many arguments for the command, given by its full lower-case name (`client|kill`)."""
+    """The error for a wrong argument count. `command_name` is the full lower-case name (`client|kill`)."""
     return CommandError(wrong_arity_text(command_name))
 
 
@@ -74,7 +74,7 @@ def wrong_arity_text(command_name: str) -> str:
 
 
 def newer_command(name: str, level: int, cluster_level: int) -> CommandError:
-    """A command that not every node of the cluster would know."""
+    """The error for a command above the cluster's feature level."""
     return CommandError(
         f"ERR '{name}' needs feature level {level}, and the cluster is at {cluster_level} until all of its nodes run a"
         " version that knows it"
@@ -82,20 +82,20 @@ def newer_command(name: str, level: int, cluster_level: int) -> CommandError:
 
 
 def no_group(name: bytes, key: bytes) -> CommandError:
-    """XGROUP and XINFO ask for a consumer group that the stream has not."""
+    """The XGROUP and XINFO error for a missing consumer group."""
     return CommandError(f"NOGROUP No such consumer group '{printable(name)}' for key name '{printable(key)}'")
 
 
 def exec_aborted_by(error: CommandError) -> CommandError:
-    """The error for an EXEC that may not run (server.c, rejectCommand). An error about the slots of its keys stays as
-    it is, as for any other command (cluster.c, clusterRedirectClient)."""
+    """The error for a rejected EXEC (server.c, rejectCommand). Slot errors pass through unchanged, as for any other
+    command (cluster.c, clusterRedirectClient)."""
     if error.text.startswith(_OF_SLOTS):
         return error
     return CommandError("EXECABORT Transaction discarded because of: " + error.text.removeprefix("ERR "))
 
 
 def unknown_command(argv: list[bytes]) -> CommandError:
-    """A command that is not in the table."""
+    """The error for an unknown command."""
     return CommandError(unknown_command_text(argv))
 
 
@@ -121,12 +121,12 @@ def unknown_subcommand_text(container: str, argv: list[bytes]) -> str:
 
 
 def wrong_subcommand(argv: list[bytes]) -> CommandError:
-    """Arguments that a sub-command does not have (networking.c, addReplySubcommandSyntaxError)."""
+    """The error for invalid subcommand arguments (networking.c, addReplySubcommandSyntaxError)."""
     container, sub = argv[0].decode("latin-1").upper(), printable(argv[1], 128)
     return CommandError(f"ERR unknown subcommand or wrong number of arguments for '{sub}'. Try {container} HELP.")
 
 
 def printable(data: bytes, limit: int | None = None) -> str:
-    """A client's word as an error text shows it: what stands before a zero byte, perhaps up to a limit of bytes."""
+    """Format an argument for an error message, truncated at the first NUL or at `limit` bytes."""
     # Latin-1 carries every byte through to the encoder, which maps it back.
     return data[:limit].decode("latin-1").partition("\0")[0]

@@ -1,17 +1,16 @@
-"""Keyspace events: what Redis tells of a command that has changed keys (notify.c and its callers).
+"""Keyspace notification events (Redis: notify.c and its callers).
 
-Theory. A handler knows nothing of events. Its declaration says what they are (`events=`), in words:
+Events are normally declared with the command (`events=`), not emitted by its handler:
 
-    "l lpush"               each key that was changed has an event `lpush`, of class l; and `del`, if that removed it
-    "s sinterstore|del"     a key that the command removed has only `del`
+    "l lpush"               `lpush` (class l) for each changed key, followed by `del` if the key was deleted
+    "s sinterstore|del"     a deleted key gets only `del`
     "$ set, g expire"       two events
 
-or, where that depends on the call, by a function that looks at it and tells them (`Call.tell`). Classes are the letters
-of `notify-keyspace-events`. That a key is new (class n) or was found to be over its time (x) follows from what was
-changed, and comes first.
+If the events depend on the arguments, the declaration is a function that calls `Call.tell`. Classes are the letters of
+`notify-keyspace-events`. The `new` (n) and `expired` (x) events are derived from the changes and come first.
 
-The keyspace says which keys were changed, by the same rule that WATCH goes by. So a command that changes nothing has no
-events, and a replica that executes it has the same as the leader.
+Changed keys are detected by the same rule as for WATCH. A no-op therefore emits nothing, and every replica emits the
+same events.
 """
 
 from __future__ import annotations
@@ -24,11 +23,11 @@ from redraft.keyspace.keyspace import Keyspace
 
 DELETED = ("g", b"del")
 REMOVALS = (b"del", b"evicted")
-"""Events that say themselves that a key is gone."""
+"""Events that already report a deletion, so no `del` is added."""
 
 
 class Event(NamedTuple):
-    """One event."""
+    """A keyspace event."""
 
     kind: str
     name: bytes
@@ -37,29 +36,29 @@ class Event(NamedTuple):
 
 
 class Told(NamedTuple):
-    """An event as a declaration has it."""
+    """A parsed event declaration."""
 
     kind: str
     name: bytes
     only_if_there: bool
-    """Whether a key that is gone has the `del` instead of it."""
+    """Whether a deleted key gets only `del` instead of this event."""
 
 
 @cache
 def read(text: str) -> tuple[Told, ...]:
-    """What a declaration says. Raises ValueError."""
+    """Parse an event declaration. Raises ValueError."""
     found = []
     for part in text.split(", "):
         kind, _, names = part.partition(" ")
         name, bar, instead = names.partition("|")
         if len(kind) != 1 or kind not in "g$lshztxe" or not name or (bar and instead != "del"):
-            raise ValueError(f"{part!r} is no event")
+            raise ValueError(f"invalid event declaration {part!r}")
         found.append(Told(kind, name.encode(), bool(bar)))
     return tuple(found)
 
 
 class Call:
-    """A command that was executed, and the events that it has."""
+    """Collects the changed keys and keyspace events of one command call."""
 
     __slots__ = ("_keyspace", "argv", "changed", "database", "events", "later", "touched", "was_there")
 
@@ -69,21 +68,21 @@ class Call:
         """The selected database."""
         self.argv = argv
         self.changed: dict[tuple[int, bytes], None] = {}
-        """Database and key of what was changed, in order."""
+        """The changed (database, key) pairs, in order."""
         self.touched: dict[tuple[int, bytes], None] = {}
-        """Database and key of all that was written, also where WATCH does not count that as a change."""
+        """All written (database, key) pairs, including silent writes that WATCH ignores."""
         self.was_there: set[tuple[int, bytes]] = set()
         """The touched keys that existed before the command, or whose event `new` was emitted already."""
         self.events: list[Event] = []
         self.later: list[tuple[str, bytes]] = []
-        """Events that are emitted after the declared ones: each a text as a declaration has it, and a key."""
+        """(event declaration, key) pairs to emit after the command's declared events."""
 
     def is_there(self, key: bytes, database: int | None = None) -> bool:
         """Whether the key exists now."""
         return self._keyspace.database(self.database if database is None else database).peek(key) is not None
 
     def tell(self, text: str, key: bytes, database: int | None = None) -> None:
-        """Tell the events of one key; `text` is as a declaration has it."""
+        """Emit events for one key. `text` uses the declaration syntax."""
         number = self.database if database is None else database
         is_there = self.is_there(key, number)
         for kind, name, only_if_there in read(text):
@@ -96,7 +95,7 @@ class Call:
             self.events.append(Event(*DELETED, number, key))
 
     def tell_of_other(self, from_name: str, source: bytes, to_name: str, target: bytes, database: int) -> None:
-        """Tell that a value has left one key for another, new one."""
+        """Emit the events for a value that was renamed or moved to a new key."""
         self.events += (
             Event("n", b"new", database, target), Event("g", from_name.encode(), self.database, source),
             Event("g", to_name.encode(), database, target),
@@ -104,11 +103,11 @@ class Call:
 
 
 EventRule = str | Callable[[Call], None]
-"""What a declaration says of a command's events."""
+"""An event declaration, or a function that emits a call's events."""
 
 
 def tell(rule: EventRule, call: Call) -> None:
-    """Tell the events of a call."""
+    """Emit a call's events according to `rule`."""
     if callable(rule):
         rule(call)
     elif rule:
@@ -119,7 +118,7 @@ def tell(rule: EventRule, call: Call) -> None:
 
 
 def of_touched(text: str) -> EventRule:
-    """A rule that gives events to every key that was written, also where WATCH sees no change (XGROUP CREATE)."""
+    """A rule that emits events for every written key, including silent writes such as XGROUP CREATE."""
 
     def rule(call: Call) -> None:
         for database, key in call.touched:

@@ -1,6 +1,7 @@
-"""Times to live: EXPIRE and its kin, and the expiry options of SET and GETEX (Redis: expire.c).
+"""TTL commands, and the expiry options of SET and GETEX (Redis: expire.c).
 
-A deadline is Unix time in milliseconds; relative times count from the entry's time, so every replica computes the same.
+A deadline is a Unix time in milliseconds. Relative times are added to the log entry's timestamp, so all replicas
+compute the same deadline.
 """
 
 from __future__ import annotations
@@ -24,15 +25,15 @@ _GT_LT_CLASH = "ERR GT and LT options at the same time are not compatible"
 
 
 class ExpireOptions(NamedTuple):
-    """What followed the arguments of SET or GETEX."""
+    """The parsed options of SET or GETEX."""
 
     words: frozenset[bytes]
     """The options without a value, lower case."""
     time: tuple[bytes, bytes] | None
-    """One of EX PX EXAT PXAT (lower case) and its value, not looked at yet."""
+    """EX, PX, EXAT or PXAT in lower case, with its unparsed value."""
 
     def deadline_ms(self, context: Context, name: bytes) -> int | None:
-        """The deadline that `time` names, for the command `name`. Raises CommandError."""
+        """The deadline specified by `time`, or None. Raises CommandError, citing the command `name`."""
         if self.time is None:
             return None
         unit_ms, relative = _UNITS[self.time[0]]
@@ -40,12 +41,12 @@ class ExpireOptions(NamedTuple):
 
     @property
     def absolute(self) -> bool:
-        """Whether `time` is a point in time."""
+        """Whether `time` is an absolute timestamp."""
         return self.time is not None and not _UNITS[self.time[0]][1]
 
 
 def seconds_or_ms(context: Context, name: bytes, data: bytes, unit_ms: int, *, relative: bool) -> int:
-    """The deadline that a positive time names (t_string.c, getExpireMillisecondsOrReply). Raises CommandError."""
+    """Parse a positive time into a deadline (t_string.c, getExpireMillisecondsOrReply). Raises CommandError."""
     number = parse.integer(data)
     if number <= 0 or number > INT64_MAX // unit_ms:
         raise errors.invalid_expire(name)
@@ -56,9 +57,8 @@ def seconds_or_ms(context: Context, name: bytes, data: bytes, unit_ms: int, *, r
 
 
 def expire_options(argv: list[bytes], start: int, allowed: set[bytes]) -> ExpireOptions:
-    """The options of SET and GETEX from `argv[start]` on: `allowed` words and one of EX PX EXAT PXAT, whose last
-    value counts. Options that exclude each other are a syntax error. Raises CommandError.
-    """
+    """Parse SET or GETEX options from `argv[start]`: the `allowed` flags and one of EX, PX, EXAT and PXAT, whose last
+    value wins. Raises CommandError for invalid or conflicting options."""
     if len(argv) == start + 2 and (word := argv[start].lower()) in _UNITS:
         return ExpireOptions(_NO_WORDS, (word, argv[start + 1]))  # the commonest form: one time and nothing else
     words: set[bytes] = set()
@@ -166,7 +166,7 @@ def pexpireat(context: Context, argv: list[bytes]) -> Any:
 
 
 @command(
-    "PERSIST", 2, "write fast", group="generic", since="2.2.0", summary="Take a key's time to live away",
+    "PERSIST", 2, "write fast", group="generic", since="2.2.0", summary="Remove a key's time to live",
     keys=(1, 1, 1), access="RW update", acl="keyspace", syntax="key", events="g persist",
 )  # fmt: skip
 def persist(context: Context, argv: list[bytes]) -> Any:
@@ -177,14 +177,14 @@ def persist(context: Context, argv: list[bytes]) -> Any:
     return 1
 
 
-# Asking.
+# Reading deadlines.
 
 _NO_KEY = -2
 _NO_DEADLINE = -1
 
 
 def _deadline(context: Context, key: bytes) -> int:
-    """The deadline in ms, or one of the two negative answers."""
+    """The key's deadline in Unix ms, `_NO_KEY` or `_NO_DEADLINE`."""
     if not context.exists(key):
         return _NO_KEY
     deadline_ms = context.db.deadline(key)
@@ -203,7 +203,7 @@ def _left(context: Context, key: bytes) -> int:
 @command(
     "TTL", 2, "readonly fast", group="generic", since="1.0.0", summary="Get a key's time to live in seconds",
     keys=(1, 1, 1), access="RO access", acl="keyspace", tips=("nondeterministic_output",), syntax="key",
-    history="2.8.0 Answers -2 for a key that is not there", traits="looks_only always_answers",
+    history="2.8.0 Returns -2 for a missing key", traits="looks_only always_answers",
 )  # fmt: skip
 def ttl(context: Context, argv: list[bytes]) -> Any:
     return _in_seconds(_left(context, argv[1]))
@@ -212,7 +212,7 @@ def ttl(context: Context, argv: list[bytes]) -> Any:
 @command(
     "PTTL", 2, "readonly fast", group="generic", since="2.6.0", summary="Get a key's time to live in milliseconds",
     keys=(1, 1, 1), access="RO access", acl="keyspace", tips=("nondeterministic_output",), syntax="key",
-    history="2.8.0 Answers -2 for a key that is not there", traits="looks_only always_answers",
+    history="2.8.0 Returns -2 for a missing key", traits="looks_only always_answers",
 )  # fmt: skip
 def pttl(context: Context, argv: list[bytes]) -> Any:
     return _left(context, argv[1])

@@ -1,4 +1,4 @@
-"""Positions on earth (Redis: geo.c): a sorted set whose scores are geohashes. Searches are in `commands.geo_search`."""
+"""Geospatial commands on sorted sets with geohash scores (Redis: geo.c). Searches are in `commands.geo_search`."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _read = partial(_geo, keys=(1, 1, 1), access="RO access")
 
 
 def position_of(first: bytes, second: bytes) -> Position:
-    """The position that two arguments name, longitude first. Raises CommandError."""
+    """Parse a longitude and a latitude. Raises CommandError."""
     longitude, latitude = parse.floating(first), parse.floating(second)
     if not (-LONGITUDE_MAX <= longitude <= LONGITUDE_MAX and -LATITUDE_MAX <= latitude <= LATITUDE_MAX):
         raise CommandError(f"ERR invalid longitude,latitude pair {longitude:f},{latitude:f}")
@@ -36,7 +36,7 @@ def position_of(first: bytes, second: bytes) -> Position:
 
 
 def unit_in_m(word: bytes) -> float:
-    """How many metres a unit has. Raises CommandError."""
+    """Parse a distance unit into metres. Raises CommandError."""
     unit = UNITS_M.get(word.lower())
     if unit is None:
         raise CommandError(_NO_UNIT)
@@ -44,7 +44,7 @@ def unit_in_m(word: bytes) -> float:
 
 
 def length_of(word: bytes, name: str) -> float:
-    """A radius, a width or a height, by its `name`. Raises CommandError."""
+    """Parse a radius, width or height. Raises CommandError, citing `name`."""
     length = parse.floating(word, f"ERR need numeric {name}")
     if length < 0:
         negative = "radius cannot be negative" if name == "radius" else "height or width cannot be negative"
@@ -53,7 +53,7 @@ def length_of(word: bytes, name: str) -> float:
 
 
 def member_position(held: SortedSet, member: bytes) -> Position:
-    """Where a member is. Raises CommandError."""
+    """A member's coordinates. Raises CommandError if it is missing."""
     score = held.maybe_score(member)
     if score is None:
         raise CommandError(_NO_MEMBER)
@@ -61,7 +61,7 @@ def member_position(held: SortedSet, member: bytes) -> Position:
 
 
 def shown_position(position: Position) -> list[DoubleText]:
-    """17 decimals, less the zeros at their end (util.c, ld2string)."""
+    """Format coordinates with up to 17 decimals and no trailing zeros (util.c, ld2string)."""
     return [DoubleText(_trimmed(b"%.17f" % part)) for part in position]
 
 
@@ -72,7 +72,7 @@ def _trimmed(text: bytes) -> bytes:
 
 @_geo(
     "GEOADD", -5, "write denyoom", since="3.2.0", keys=(1, 1, 1), access="RW update", complexity=_ADD,
-    summary="Put members with their positions into a sorted set",
+    summary="Add members with coordinates to a sorted set",
     syntax="key condition=[NX|XX]^6.2.0 change=[CH]^6.2.0 {longitude latitude member}...", events="z zadd",
 )  # fmt: skip
 def geoadd(context: Context, argv: list[bytes]) -> Any:

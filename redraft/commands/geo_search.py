@@ -1,6 +1,6 @@
-"""Searches around a position (Redis: geo.c): GEOSEARCH, GEORADIUS and their kin.
+"""Geospatial searches: GEOSEARCH, GEORADIUS and their variants (Redis: geo.c).
 
-GEORADIUS and GEORADIUSBYMEMBER are writes, because they may store what they find.
+GEORADIUS and GEORADIUSBYMEMBER are writes, because they can store their results.
 """
 
 from __future__ import annotations
@@ -27,11 +27,11 @@ _geo = partial(command, group="geo", acl="geo")
 _read = partial(_geo, keys=(1, 1, 1), access="RO access")
 
 FEW_MEMBERS = 32
-"""A cell with no more members than this is not divided: its members are looked at one by one."""
+"""A cell with at most this many members is scanned instead of subdivided."""
 
 
 def _span(held: SortedSet, cell: geohash.Cell) -> range:
-    """Where the members of a cell stand."""
+    """The rank range of the members in a cell."""
     scores = cell.scores()
     return held.score_span(ScoreBound(float(scores.start)), ScoreBound(float(scores.stop), exclusive=True))
 
@@ -45,7 +45,7 @@ class _Found(NamedTuple):
 
 @dataclass
 class _Search:
-    """What a search asks for: made by one of the functions below, then `run`."""
+    """A parsed geospatial query, executed by `run`."""
 
     held: SortedSet | None
     name: str
@@ -60,7 +60,7 @@ class _Search:
     store_distances: bool = False
 
     def take_common(self, argv: list[bytes], at: int) -> int:
-        """Take an option that all searches have, at `argv[at]`; how many words it has: 0 when it is none."""
+        """Parse a common search option at `argv[at]`. Returns the number of arguments consumed, or 0 if unknown."""
         word = argv[at].lower()
         if word == b"withdist":
             self.with_distance = True
@@ -82,7 +82,7 @@ class _Search:
         return 1
 
     def check(self) -> None:
-        """Refuse options that do not go together."""
+        """Reject incompatible options."""
         if self.target is not None and (self.with_distance or self.with_hash or self.with_position):
             raise CommandError(f"ERR {self.name} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
 
@@ -92,7 +92,7 @@ class _Search:
             raise CommandError("ERR the ANY argument requires COUNT argument")
 
     def run(self, context: Context) -> Any:
-        """Search, and answer or store what was found."""
+        """Run the search, and return or store the results."""
         found = self._found()
         if self.target is None:
             return [self._shown(each) for each in found]
@@ -120,14 +120,13 @@ class _Search:
         return found[: self.count] if self.count else found
 
     def _nearest(self, held: SortedSet, area: Area) -> list[_Found]:
-        """The `count` nearest, those equally near in the order in which the whole area would be searched. The search
-        takes the cells in the order of their least possible distance, and ends when no cell can hold a nearer
-        member."""
+        """The `count` nearest members, with ties in full-search order. Visits cells by their minimum distance, and
+        stops when no remaining cell can hold a nearer member."""
         cells = [(area.least_m(cell), place, cell) for place, cell in enumerate(area.cells())]
         heapify(cells)
         found: list[tuple[float, int, _Found]] = []
         nearest: list[float] = []
-        """A heap of the `count` least distances, negative: the greatest of them is the first."""
+        """A max-heap of the `count` smallest distances, stored negated."""
         while cells:
             least_m, place, cell = heappop(cells)
             if len(nearest) == self.count and least_m > -nearest[0] * ROUNDING:
@@ -150,8 +149,8 @@ class _Search:
         return [each for _, _, each in found[: self.count]]
 
     def _look_into(self, cell: geohash.Cell, enough: int, found: list[_Found]) -> None:
-        """Find what is in a cell and inside the area, in the order of scores. A cell with many members is searched part
-        by part, without those parts that the area misses."""
+        """Collect a cell's members that are inside the area, in score order. A dense cell is subdivided, skipping
+        subcells outside the area."""
         held, area = self.held, self.area
         assert held is not None
         assert area is not None
@@ -233,7 +232,7 @@ def _searched(context: Context, argv: list[bytes], first: int, target: bytes | N
     "GEOSEARCH", -7, "readonly", since="6.2.0", complexity=_SEARCH, summary="Find members inside a circle or a box",
     syntax="key from=(FROMMEMBER member|FROMLONLAT {longitude latitude}) by=(circle={BYRADIUS radius "
     "unit=(M|KM|FT|MI)}|box={BYBOX width height unit=(M|KM|FT|MI)}) order=[ASC|DESC] count=[COUNT count [ANY]] "
-    "[WITHCOORD] [WITHDIST] [WITHHASH]", history="7.0.0 Units may be in capitals",
+    "[WITHCOORD] [WITHDIST] [WITHHASH]", history="7.0.0 Accepts upper-case units",
 )  # fmt: skip
 def geosearch(context: Context, argv: list[bytes]) -> Any:
     return _searched(context, argv, 2, None)
@@ -244,7 +243,7 @@ def geosearch(context: Context, argv: list[bytes]) -> Any:
     complexity=_SEARCH, summary="Find members inside a circle or a box, and store them",
     syntax="destination source from=(FROMMEMBER member|FROMLONLAT {longitude latitude}) by=(circle={BYRADIUS radius "
     "unit=(M|KM|FT|MI)}|box={BYBOX width height unit=(M|KM|FT|MI)}) order=[ASC|DESC] count=[COUNT count [ANY]] "
-    "[STOREDIST]", history="7.0.0 Units may be in capitals", events="z geosearchstore|del",
+    "[STOREDIST]", history="7.0.0 Accepts upper-case units", events="z geosearchstore|del",
     traits="walks_values",
 )  # fmt: skip
 def geosearchstore(context: Context, argv: list[bytes]) -> Any:
@@ -252,7 +251,7 @@ def geosearchstore(context: Context, argv: list[bytes]) -> Any:
 
 
 def _around(context: Context, argv: list[bytes], *, by_member: bool, may_store: bool) -> Any:
-    """GEORADIUS and its kin."""
+    """Execute GEORADIUS or one of its variants."""
     held = context.collection(argv[1], SortedSet)
     search = _Search(held, "STORE option in GEORADIUS")
     at = 5 if by_member else 6
@@ -286,9 +285,9 @@ _around_write = partial(
 
 @_around_write(
     "GEORADIUS", -6, find_keys=KeywordFinder((b"STORE", b"STOREDIST"), 6), keys=(1, 1, 1),
-    summary="Find members near a position, and perhaps store them",
+    summary="Find members near a position, and optionally store them",
     syntax="key longitude latitude radius unit=(M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] count=[COUNT count "
-    "[ANY]^6.2.0] order=[ASC|DESC] [STORE key] [STOREDIST key]", history="7.0.0 Units may be in capitals",
+    "[ANY]^6.2.0] order=[ASC|DESC] [STORE key] [STOREDIST key]", history="7.0.0 Accepts upper-case units",
     deprecated="6.2.0 `GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` argument", events="z georadiusstore|del",
     traits="walks_values",
 )  # fmt: skip
@@ -298,9 +297,9 @@ def georadius(context: Context, argv: list[bytes]) -> Any:
 
 @_around_write(
     "GEORADIUSBYMEMBER", -5, find_keys=KeywordFinder((b"STORE", b"STOREDIST"), 5), keys=(1, 1, 1),
-    summary="Find members near another member, and perhaps store them",
+    summary="Find members near another member, and optionally store them",
     syntax="key member radius unit=(M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] count=[COUNT count [ANY]] "
-    "order=[ASC|DESC] [STORE key] [STOREDIST key]", history="7.0.0 Units may be in capitals",
+    "order=[ASC|DESC] [STORE key] [STOREDIST key]", history="7.0.0 Accepts upper-case units",
     deprecated="6.2.0 `GEOSEARCH` and `GEOSEARCHSTORE` with the `BYRADIUS` and `FROMMEMBER` arguments",
     events="z georadiusstore|del",
     traits="walks_values",

@@ -1,7 +1,7 @@
-"""Size estimates for the writes that can allocate far more memory than their request has bytes.
+"""Size estimates for writes that can allocate far more memory than the size of their request.
 
-Only the leader uses them, before it logs a write (`node.replica.write_quota`), so they need not be equal on all replicas.
-An estimate changes nothing, and may raise CommandError for a call that will fail. Every write that is not listed here
+Only the leader uses them, before it logs a write (`node.replica.write_quota`), so they need not agree across replicas.
+An estimate has no side effects, and may raise CommandError for a call that will fail. Every write not listed here
 allocates memory in proportion to its request.
 """
 

@@ -27,7 +27,7 @@ _hash = partial(command, group="hash", acl="hash", keys=(1, 1, 1))
 
 
 def _made(context: Context, key: bytes) -> Hash:
-    """The hash at `key`, to be changed; an empty one is put there if there is none."""
+    """The hash at `key` for modification, created if it is missing."""
     held = context.mutable(key, Hash)
     if held is None:
         held = Hash()
@@ -39,7 +39,7 @@ def _made(context: Context, key: bytes) -> Hash:
 
 
 def hset_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
-    """HSETs in a row, if each sets one field of the same hash, which is there."""
+    """Fast path for a run of single-field HSETs on one existing hash."""
     held = context.mutable_for_run(argvs, Hash) if max(map(len, argvs)) == 4 else None
     if held is None:
         return None
@@ -104,7 +104,7 @@ def hdel(context: Context, argv: list[bytes]) -> Any:
 
 
 @_hash(
-    "HINCRBY", 4, "write denyoom fast", since="2.0.0", summary="Add to the integer of a field",
+    "HINCRBY", 4, "write denyoom fast", since="2.0.0", summary="Add an integer to a hash field",
     access="RW access update", syntax="key field increment", events="h hincrby",
 )  # fmt: skip
 def hincrby(context: Context, argv: list[bytes]) -> Any:
@@ -122,7 +122,7 @@ def hincrby(context: Context, argv: list[bytes]) -> Any:
 
 
 @_hash(
-    "HINCRBYFLOAT", 4, "write denyoom fast", since="2.6.0", summary="Add to the floating point number of a field",
+    "HINCRBYFLOAT", 4, "write denyoom fast", since="2.6.0", summary="Add a floating-point number to a hash field",
     access="RW access update", syntax="key field increment:double", events="h hincrbyfloat",
 )  # fmt: skip
 def hincrbyfloat(context: Context, argv: list[bytes]) -> Any:
@@ -168,7 +168,7 @@ def hmget(context: Context, argv: list[bytes]) -> Any:
 
 
 @_hash(
-    "HEXISTS", 3, "readonly fast", since="2.0.0", summary="Tell whether a hash has a field", access="RO",
+    "HEXISTS", 3, "readonly fast", since="2.0.0", summary="Check whether a hash has a field", access="RO",
     syntax="key field",
 )  # fmt: skip
 def hexists(context: Context, argv: list[bytes]) -> Any:
@@ -191,7 +191,7 @@ def hlen(context: Context, argv: list[bytes]) -> Any:
     return 0 if held is None else len(held)
 
 
-# Reading the whole.
+# Reading the whole hash.
 
 
 @_hash(
@@ -247,8 +247,8 @@ def hrandfield(context: Context, argv: list[bytes]) -> Any:
 
 
 @_hash(
-    "HSCAN", -3, "readonly", since="2.8.0", summary="Walk through the fields of a hash, a few at each call",
-    complexity="O(COUNT) for each call, O(N) for the whole walk.", access="RO access",
+    "HSCAN", -3, "readonly", since="2.8.0", summary="Iterate over a hash with a cursor",
+    complexity="O(COUNT) per call, O(N) for a full scan.", access="RO access",
     tips=("nondeterministic_output",), syntax="key cursor [MATCH pattern] [COUNT count]", traits="always_answers",
 )  # fmt: skip
 def hscan(context: Context, argv: list[bytes]) -> Any:

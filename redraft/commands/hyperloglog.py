@@ -1,10 +1,10 @@
-"""HyperLogLogs: PFADD, PFCOUNT, PFMERGE, PFDEBUG (Redis: hyperloglog.c).
+"""HyperLogLog commands: PFADD, PFCOUNT, PFMERGE and PFDEBUG (Redis: hyperloglog.c).
 
-PFCOUNT of one key keeps the count that it makes in the value, as Redis's does, and therefore goes through the log where
-it makes one, though it is called a read. What is corrupted is refused before anything is changed; Redis keeps what it
-had added until it came upon the damage.
+As in Redis, a single-key PFCOUNT caches the cardinality in the value. It therefore goes through the log when the cache
+is stale, although it is flagged read-only. A corrupt value is rejected before any change, whereas Redis keeps the
+changes made before it detects the corruption.
 
-PFSELFTEST is left out: it tests Redis's implementation; redraft's has its tests beside it.
+PFSELFTEST is not supported, since it tests Redis's own implementation.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ def _add_to_dense(context: Context, key: bytes, held: StringValue, places: list[
 
 
 def _keeps_no_count(peek: Callable[[bytes], Any], argv: list[bytes]) -> bool:
-    """Whether a PFCOUNT is of several keys, or of one whose count is kept already."""
+    """Whether a PFCOUNT writes nothing, as with several keys or a valid cached cardinality."""
     if len(argv) > 2:
         return True
     held = peek(argv[1])
@@ -92,9 +92,9 @@ def _keeps_no_count(peek: Callable[[bytes], Any], argv: list[bytes]) -> bool:
 
 
 @_pf(
-    "PFCOUNT", -2, "readonly", summary="Estimate how many different elements HyperLogLogs have got together",
-    keys=(1, -1, 1), access="RW access: the count may be kept in it",
-    complexity="O(1) for one key, O(N) for the N keys of several, each of them taking longer than one key alone.",
+    "PFCOUNT", -2, "readonly", summary="Estimate the number of distinct elements in one or more HyperLogLogs",
+    keys=(1, -1, 1), access="RW access: the cardinality may be cached in the value",
+    complexity="O(1) for one key; O(N) for N keys, with a higher cost per key.",
     syntax="key...", traits="misses", changes_nothing=_keeps_no_count,
 )  # fmt: skip
 def pfcount(context: Context, argv: list[bytes]) -> Any:
@@ -115,12 +115,12 @@ def _estimate(planes: Planes) -> int:
 
 
 def _merged(values: Iterable[StringValue | None]) -> Planes:
-    """The registers of several values together; they are looked at one by one. Raises CommandError."""
+    """Merge the registers of several values, consuming them one at a time. Raises CommandError."""
     return bit_planes.highest(_planes(value) for value in values if value is not None)
 
 
 @_pf(
-    "PFMERGE", -2, "write denyoom", summary="Make a HyperLogLog of all elements that several have got",
+    "PFMERGE", -2, "write denyoom", summary="Store the union of several HyperLogLogs",
     keys=(1, -1, 1), access="RW access insert; RO access", complexity="O(N) for N HyperLogLogs.",
     syntax="destkey sourcekey...", events="$ pfadd", traits="misses",
 )  # fmt: skip
@@ -140,7 +140,7 @@ def pfmerge(context: Context, argv: list[bytes]) -> Any:
 
 
 @_pf(
-    "PFDEBUG", 3, "admin write denyoom", summary="Look into a HyperLogLog: GETREG, DECODE, ENCODING, TODENSE",
+    "PFDEBUG", 3, "admin write denyoom", summary="Inspect a HyperLogLog: GETREG, DECODE, ENCODING, TODENSE",
     keys=(2, 2, 1), access="RW access", complexity="O(1)", syntax="subcommand key",
 )  # fmt: skip
 def pfdebug(context: Context, argv: list[bytes]) -> Any:

@@ -1,7 +1,9 @@
-"""Internal commands, which nodes put into the log. Clients can call only those with the trait `for_clients`, which
-the first release offered; the others would, for example, end other clients' waits (`CommandTable.lookup`).
+"""Internal commands that nodes append to the log.
 
-A blocking command stands in the log behind a REDRAFT WAITER that names it, so that REDRAFT UNBLOCK can end its wait.
+Clients can call only those with the `for_clients` trait, which the first release exposed (`CommandTable.lookup`). The
+others could be abused, for example to unblock other clients.
+
+In the log, a blocking command is preceded by a REDRAFT WAITER that assigns its token for REDRAFT UNBLOCK.
 """
 
 from __future__ import annotations
@@ -20,8 +22,8 @@ from redraft.values.thresholds import FIRST_FIELDS, Thresholds
 MAX_DATABASES = 1 << 20
 
 ALL_WAITS = 0
-"""A token in `Context.served` that stands for all waits that began before a term; that term is in the reply's place.
-Each wait that the keyspace knew is listed too, with its `Waiter` as the reply: it took nothing, and may begin again."""
+"""A token in `Context.served` that ends all waits started before a Raft term, which is given in place of the reply.
+Each registered wait is also listed, with its `Waiter` as the reply: it consumed nothing and can be retried."""
 _ENDINGS = {
     b"TIMEOUT": NIL_ARRAY,
     b"ERROR": CommandError(errors.UNBLOCKED),
@@ -59,17 +61,17 @@ USAGES = {
     "TRANSFER": "<node-id>",
     "VIEW": "",
 }
-"""The arguments of the sub-commands that HELP lists. The others are for nodes, which send them or log them."""
+"""Usage strings of the subcommands that HELP lists. The other subcommands are used only by nodes."""
 container(
     "REDRAFT", -2, "movablekeys", group="server", since="7.0.0", acl="admin dangerous",
-    summary="What only redraft has", usages=USAGES,
+    summary="Commands specific to redraft", usages=USAGES,
 )  # fmt: skip
 _word = partial(command, flags="write admin", group="server", since="7.0.0", internal=True)
 
 
 @_word(
     "REDRAFT REAP", 3, traits="for_clients", tips=("request_policy:all_shards", "response_policy:agg_sum"),
-    summary="Remove keys of the selected database whose time to live is over", complexity="O(N) with N keys removed",
+    summary="Delete expired keys from the selected database", complexity="O(N) with N keys removed",
 )  # fmt: skip
 def reap(context: Context, argv: list[bytes]) -> int:
     limit = parse.positive(argv[2])
@@ -79,7 +81,7 @@ def reap(context: Context, argv: list[bytes]) -> int:
 
 @_word(
     "REDRAFT EVICT", -4, keys=(3, -1, 1), access="RM delete", level=EVICTIONS, events="e evicted",
-    summary="Remove keys to make room: ANY of them, or of those that have a time to live (VOLATILE)",
+    summary="Evict the given keys: all of them (ANY), or only those with a TTL (VOLATILE)",
     complexity="O(N) with N keys removed",
 )  # fmt: skip
 def evict(context: Context, argv: list[bytes]) -> int:
@@ -91,7 +93,7 @@ def evict(context: Context, argv: list[bytes]) -> int:
 
 @_word(
     "REDRAFT DATABASES", 3,
-    summary="Let commands name so many databases (the leader does it when its configuration says another number)",
+    summary="Set the number of databases (logged by the leader when its configuration differs)",
 )  # fmt: skip
 def databases(context: Context, argv: list[bytes]) -> Status:
     limit = parse.integer_in(argv[2], 1, MAX_DATABASES, errors.OUT_OF_RANGE)
@@ -101,8 +103,7 @@ def databases(context: Context, argv: list[bytes]) -> Status:
 
 @_word(
     "REDRAFT THRESHOLDS", -2 - FIRST_FIELDS, traits="for_clients in_one_shard",
-    summary="Up to which sizes collections have their smaller encodings (the leader does it when its configuration"
-    " says otherwise)",
+    summary="Set the size limits of the compact encodings (logged by the leader when its configuration differs)",
 )  # fmt: skip
 def thresholds(context: Context, argv: list[bytes]) -> Status:
     context.keyspace.thresholds = Thresholds(*map(parse.positive, argv[2:]))
@@ -111,7 +112,7 @@ def thresholds(context: Context, argv: list[bytes]) -> Status:
 
 @_word(
     "REDRAFT WAITER", -3,
-    summary="Name the wait of the next command of the same log entry, if it blocks, and say since when it lasts",
+    summary="Set the waiter token and start time for the next command in the log entry",
     traits="names_waiter",
 )  # fmt: skip
 def waiter(context: Context, argv: list[bytes]) -> Status:
@@ -120,25 +121,25 @@ def waiter(context: Context, argv: list[bytes]) -> Status:
     return OK
 
 
-@_word("REDRAFT SCRIPT", 3, summary="Remember a script, so that clients can call it by its SHA-1", level=SCRIPTS)
+@_word("REDRAFT SCRIPT", 3, summary="Cache a script so that clients can call it by its SHA-1", level=SCRIPTS)
 def script(context: Context, argv: list[bytes]) -> Status:
     context.keyspace.library.add_script(argv[2])
     return OK
 
 
-@_word("REDRAFT FORGET", 2, summary="Forget all scripts", level=SCRIPTS)
+@_word("REDRAFT FORGET", 2, summary="Empty the script cache", level=SCRIPTS)
 def forget(context: Context, argv: list[bytes]) -> Status:
     context.keyspace.library.flush_scripts()
     return OK
 
 
-@_word("REDRAFT FUNCTIONS", 4, summary="Load a library of functions: its name, and its code", level=SCRIPTS)
+@_word("REDRAFT FUNCTIONS", 4, summary="Load a function library: <name> <code>", level=SCRIPTS)
 def functions(context: Context, argv: list[bytes]) -> Status:
     context.keyspace.library.add_functions(argv[2].decode("latin-1"), argv[3])
     return OK
 
 
-@_word("REDRAFT UNLOAD", -3, summary="Delete libraries of functions, by their names", level=SCRIPTS)
+@_word("REDRAFT UNLOAD", -3, summary="Delete function libraries by name", level=SCRIPTS)
 def unload(context: Context, argv: list[bytes]) -> Status:
     names = [name.decode("latin-1") for name in argv[2:]]
     context.keyspace.library.remove_functions(*names)
@@ -147,7 +148,7 @@ def unload(context: Context, argv: list[bytes]) -> Status:
 
 @_word(
     "REDRAFT RECEIPT", 5, level=RECEIPTS,
-    summary="Remember until a time what a write with a name was answered, so that it is not done again",
+    summary="Store the reply of an idempotent write: <key> <expiry-ms> <reply>",
 )  # fmt: skip
 def receipt(context: Context, argv: list[bytes]) -> Status:
     _, _, place, until_ms, answer = argv
@@ -158,7 +159,7 @@ def receipt(context: Context, argv: list[bytes]) -> Status:
 
 @_word(
     "REDRAFT UNBLOCK", -3,
-    summary="End a wait, by its name, as if its time were over or with an error; or ALL that began before a term",
+    summary="Unblock a waiter by token with a timeout or an error, or ALL waiters from before a term",
 )  # fmt: skip
 def unblock(context: Context, argv: list[bytes]) -> int:
     waiters = context.keyspace.waiters

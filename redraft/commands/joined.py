@@ -1,8 +1,8 @@
-"""Calls in a row that are logged as one call of another command, which does the same to the data.
+"""Coalescing of a run of calls into one equivalent logged command.
 
-SETs without options are logged as one MSET: 32 bytes a command in place of 45 (keys of 16 bytes, values of 3), and a
-follower decodes one flat array: 0.2 µs a command in place of 0.6 (measured). A command declares it (`joined=`), and a
-batch asks for nothing else.
+SETs without options are logged as one MSET. With 16-byte keys and 3-byte values that takes 32 bytes per command instead
+of 45, and a follower decodes the flat array in 0.2 µs per command instead of 0.6. A command opts in with `joined=`, so
+the batch needs no command-specific logic.
 """
 
 from __future__ import annotations
@@ -10,31 +10,33 @@ from __future__ import annotations
 from itertools import chain
 
 MOST_BYTES = 1 << 20
-"""Calls that are larger stay as they are: there is little to save, and much to copy."""
+"""Larger runs are not coalesced, because the copying would outweigh the savings."""
 
 
 class Joined:
-    """How the calls of one command are joined.
+    r"""The rule for coalescing calls of one command.
 
     >>> sets = Joined(b"SET", b"MSET", 3)
     >>> sets.begin(2)
-    b'*5\\r\\n$4\\r\\nMSET\\r\\n'
+    b'*5\r\n$4\r\nMSET\r\n'
     """
 
     __slots__ = ("_argc", "_head", "_others_name", "_others_word")
 
     def __init__(self, name: bytes, others_name: bytes, argc: int) -> None:
-        """Calls of `name`, in these letters and with `argc` arguments (the name included), are one of `others_name`
-        with all their arguments in a row."""
+        """Calls spelled exactly `name`, with `argc` arguments including the name, become one call of `others_name` with
+        their arguments concatenated."""
         self._argc = argc
         self._others_word = others_name
         self._others_name = b"$%d\r\n%b\r\n" % (len(others_name), others_name)
         self._head = b"*%d\r\n$%d\r\n%b\r\n" % (argc, len(name), name)
-        """How a packed call begins."""
+        """The RESP prefix of each original call."""
 
     def maybe_arguments(self, argvs: list[list[bytes]], packed: bytes) -> bytes | None:
-        """The arguments of calls of one command, as they stand in the joined one; `packed` is all of the calls as RESP.
-        None where they are large or cannot be joined: also if an argument looks like the beginning of a call."""
+        """Extract the coalesced command's encoded arguments from `packed`, the RESP encoding of the calls.
+
+        Returns None if the calls are too large or ineligible, or if an argument contains the call prefix.
+        """
         head = self._head
         if not packed.startswith(head) or len(packed) > MOST_BYTES:
             return None
@@ -46,7 +48,7 @@ class Joined:
         return arguments if is_exact and set(map(len, argvs)) == {self._argc} else None
 
     def maybe_call(self, argvs: list[list[bytes]]) -> tuple[bytes, ...] | None:
-        """The one call for several that are not packed yet; None where they cannot be joined."""
+        """Coalesce unencoded calls into one. Returns None if they are ineligible."""
         if len(argvs) == 1 or set(map(len, argvs)) != {self._argc}:
             return None
         words = [*chain.from_iterable(argvs)]
@@ -54,5 +56,5 @@ class Joined:
         return (self._others_word, *words)
 
     def begin(self, count: int) -> bytes:
-        """What stands before the arguments of `count` calls."""
+        """The RESP prefix for the arguments of `count` coalesced calls."""
         return self._head if count == 1 else b"*%d\r\n%b" % ((self._argc - 1) * count + 1, self._others_name)

@@ -1,4 +1,4 @@
-"""Where a command's keys stand, when only its arguments tell: for commands whose declaration cannot name positions."""
+"""Key extraction for commands with movable keys, whose positions depend on the arguments."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ MOST_DIGITS = 19
 
 @dataclass(frozen=True, slots=True)
 class NumkeysFinder:
-    """A key finder: a count of keys at `argv[position]`, and the keys after it; perhaps one key before, at `first`."""
+    """Finds the keys that follow a numkeys argument at `position`, plus an optional key at `first`."""
 
     position: int
     first: int | None
     least: int = 1
-    """How many keys there must be."""
+    """The minimum number of keys."""
 
     def __call__(self, argv: list[bytes]) -> list[int]:
         position = self.position
@@ -33,11 +33,11 @@ class NumkeysFinder:
 
 @dataclass(frozen=True, slots=True)
 class KeywordFinder:
-    """A key finder: one key at `argv[1]`, and one behind each of some keywords, looked for from `start` on. Of a
-    keyword that stands there several times the last counts."""
+    """Finds the key at `argv[1]` and the key after each keyword, searching from `start`. If a keyword is repeated, the
+    last occurrence wins."""
 
     keywords: tuple[bytes, ...]
-    """In upper case."""
+    """The keywords that precede a key, in upper case."""
     start: int
     others: tuple[bytes, ...] = ()
     """Other options that take one argument, which may look like a keyword; in lower case."""
@@ -52,7 +52,7 @@ class KeywordFinder:
 
 @dataclass(frozen=True, slots=True)
 class StreamsFinder:
-    """A key finder: STREAMS, and behind it keys and as many ids."""
+    """Finds the keys after STREAMS, which are followed by the same number of ids."""
 
     start: int
     """The position from which COMMAND INFO tells clients to look for STREAMS."""
@@ -66,7 +66,7 @@ class StreamsFinder:
 
 @dataclass(frozen=True, slots=True)
 class MigratedFinder:
-    """A key finder for MIGRATE: the key at `argv[3]`, or if that is empty all behind KEYS. A password may be `keys`."""
+    """Finds the keys of MIGRATE: `argv[3]`, or those after KEYS if it is empty. Skips a password spelled `keys`."""
 
     def __call__(self, argv: list[bytes]) -> list[int]:
         for option, at in options(argv, 6, OF_MIGRATING):

@@ -1,4 +1,4 @@
-"""How a call uses its keys, and which of them it looks for as a read does (Redis: db.c, lookupKeyRead)."""
+"""The access flags of a call's keys, and which accesses count as read lookups (Redis: db.c, lookupKeyRead)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from redraft.commands.traits import MISSES
 from redraft.errors import CommandError
 
 Finder = Callable[[list[bytes]], list[bytes]]
-"""Finds some keys of a call."""
+"""Extracts keys from a call's arguments."""
 
 _VARIABLE = "variable_flags"
 
@@ -33,13 +33,13 @@ def uses(declared: Command, words: list[bytes]) -> list[list[str]]:
 
 
 def maybe_finder(command: Command) -> Finder | None:
-    """A function that finds the keys which a call looks up as a read does; None if the command has no such keys."""
+    """A function that returns the keys that a call looks up for reading, or None if the command has none."""
     accesses = command.accesses()
     if not accesses:
         return None
     looks = MISSES in command.traits
     if command.name == "set":
-        # It is called so often that it has a rule of its own.
+        # SET is frequent enough to get a fast path.
         return lambda argv: [argv[1]] if len(argv) > 3 and b"get" in [word.lower() for word in argv[3:]] else []
     if _VARIABLE in accesses[0].flags:
 

@@ -1,9 +1,9 @@
-"""Keys of whatever type: deleting, renaming, copying, looking through them (Redis: db.c).
+"""Generic key commands: deleting, renaming, copying and scanning (Redis: db.c).
 
-Since keys are ordered, `KEYS user:*` walks only what begins with `user:`. SCAN does so where that is little; otherwise
-it walks through all keys by place (`keyspace.scan_index`). It may change from one to the other at any call: both go on
-at the place that the cursor is, and what stands before it has been seen. Each reply is sorted. With `scan-order key`
-the whole scan is in key order (`keyspace.key_cursors`).
+Keys are sorted, so `KEYS user:*` visits only keys with that prefix. SCAN does the same if few keys have the prefix, and
+otherwise iterates by scan position (`keyspace.scan_index`). It can switch strategy on any call, because in both the
+cursor means that all lower positions have been returned. Each reply is sorted. With `scan-order key` the whole scan is
+in key order (`keyspace.key_cursors`).
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ from redraft.values import codec
 from redraft.values.value import AnyValue
 
 RANDOM_KEY_TRIES = 100
-"""Keys that RANDOMKEY draws before it walks to the first one that is not due. That happens when nearly all keys are due
-and not yet removed."""
+"""The number of samples before RANDOMKEY falls back to a linear search, which happens when nearly all keys have expired
+but are not yet deleted."""
 SCAN_DEFAULT_COUNT = 10
 SCAN_AT_ONCE = 1000
-"""Keys that a call of SCAN may look at whatever its COUNT is, which takes half a millisecond: all that begin as the
-pattern does, if there are no more, or as many as it takes to find half of COUNT that match."""
+"""The number of keys (0.5 ms) that one SCAN call may examine regardless of COUNT, either to cover all keys with the
+pattern's prefix or to find COUNT / 2 matches."""
 
 _MULTI_SHARD = ("request_policy:multi_shard", "response_policy:agg_sum")
 _FIRST_DB = "ERR invalid first DB index"
@@ -49,7 +49,7 @@ def del_(context: Context, argv: list[bytes]) -> Any:
 
 
 @command(
-    "UNLINK", -2, "write fast", group="generic", since="4.0.0", summary="Delete keys (DEL does the same here)",
+    "UNLINK", -2, "write fast", group="generic", since="4.0.0", summary="Delete keys (equivalent to DEL)",
     complexity="O(1) for each key.", keys=(1, -1, 1), access="RM delete", acl="keyspace", tips=_MULTI_SHARD,
     syntax="key...", traits="needs_keys", events="g del",
 )  # fmt: skip
@@ -62,7 +62,7 @@ def unlink(context: Context, argv: list[bytes]) -> Any:
 
 
 @command(
-    "EXISTS", -2, "readonly fast", group="generic", since="1.0.0", summary="Count the given keys that exist",
+    "EXISTS", -2, "readonly fast", group="generic", since="1.0.0", summary="Mark keys as recently used",
     complexity="O(N) where N is the number of keys to check.",
     keys=(1, -1, 1), access="RO", acl="keyspace", tips=_MULTI_SHARD, syntax="key...",
     history="3.0.3 Takes several keys", traits="looks_only",
@@ -72,7 +72,7 @@ def exists(context: Context, argv: list[bytes]) -> Any:
 
 
 @command(
-    "TOUCH", -2, "readonly fast", group="generic", since="3.2.1", summary="Count the given keys that exist",
+    "TOUCH", -2, "readonly fast", group="generic", since="3.2.1", summary="Mark keys as recently used",
     complexity="O(N) where N is the number of keys to check.",
     keys=(1, -1, 1), access="RO", acl="keyspace", tips=_MULTI_SHARD, syntax="key...",
 )  # fmt: skip
@@ -81,7 +81,7 @@ def touch(context: Context, argv: list[bytes]) -> Any:
 
 
 @command(
-    "TYPE", 2, "readonly fast", group="generic", since="1.0.0", summary="Tell the type of a key's value",
+    "TYPE", 2, "readonly fast", group="generic", since="1.0.0", summary="Get the type of a key's value",
     keys=(1, 1, 1), access="RO", acl="keyspace", syntax="key", traits="looks_only always_answers",
 )  # fmt: skip
 def type_(context: Context, argv: list[bytes]) -> Any:
@@ -129,7 +129,7 @@ def _rename_events(call: Call) -> None:
 
 
 @command(
-    "RENAME", 3, "write", group="generic", since="1.0.0", summary="Rename a key, over another if need be",
+    "RENAME", 3, "write", group="generic", since="1.0.0", summary="Rename a key, replacing any existing target",
     keys=(1, 2, 1), access="RW access delete; OW update", acl="keyspace", syntax="key newkey", events=_rename_events,
 )  # fmt: skip
 def rename(context: Context, argv: list[bytes]) -> Any:
@@ -262,11 +262,11 @@ def swapdb(context: Context, argv: list[bytes]) -> Any:
     return OK
 
 
-# Looking through keys.
+# Scanning keys.
 
 
 def _shown(context: Context, keys: list[bytes]) -> list[bytes]:
-    """The given keys, without those whose slots belong to another shard during a move."""
+    """Filter out keys in slots that are hidden by a migration."""
     hidden = context.keyspace.hidden()
     return [key for key in keys if key_slot(key) not in hidden] if hidden else keys
 
@@ -274,7 +274,7 @@ def _shown(context: Context, keys: list[bytes]) -> list[bytes]:
 @command(
     "KEYS", 2, "readonly", group="generic", since="1.0.0", acl="keyspace dangerous",
     summary="Get all keys that match a pattern, in order",
-    complexity="O(N) where N is the number of keys that begin as the pattern does up to its first wildcard.",
+    complexity="O(N) where N is the number of keys with the pattern's literal prefix.",
     tips=("request_policy:all_shards", "nondeterministic_output_order"), syntax="pattern", traits="walks_keys",
 )  # fmt: skip
 def keys(context: Context, argv: list[bytes]) -> Any:
@@ -287,9 +287,8 @@ def keys(context: Context, argv: list[bytes]) -> Any:
 
 @command(
     "SCAN", -2, "readonly", group="generic", since="2.8.0", acl="keyspace",
-    summary="Walk through the keys of the selected database, a few at each call",
-    complexity="O(COUNT) for each call, O(N) for the whole walk; O(M) for M keys that begin as the pattern does, if M "
-    "is small.",
+    summary="Iterate over the keys of the selected database with a cursor",
+    complexity="O(COUNT) per call, O(N) for a full scan; O(M) if a small number M of keys have the pattern's prefix.",
     tips=("nondeterministic_output", "request_policy:special"),
     syntax="cursor [MATCH pattern] [COUNT count] [TYPE type]^6.0.0", traits="walks_keys scans",
 )  # fmt: skip
@@ -344,7 +343,7 @@ def _end_of(prefix: bytes) -> bytes | None:
 
 
 def _those_there(context: Context, keys: list[bytes], wanted_type: bytes | None) -> list[bytes]:
-    """Those among some keys that exist, and have a value of the type that is wanted."""
+    """Filter keys down to those that exist and, if `wanted_type` is given, have that type."""
     keys = _shown(context, keys)
     values = context.db.get_all(keys, context.now_ms)
     there = zip(keys, values, strict=True)

@@ -1,4 +1,4 @@
-"""LCS: what two strings have in common (Redis: t_string.c). The work is done by `values.subsequence`."""
+"""The LCS command (Redis: t_string.c). The algorithm is in `values.subsequence`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from redraft.resp.reply import Map
 from redraft.values.subsequence import Match, Table
 
 TABLE_BYTES_MAX = 512 * 1024 * 1024
-"""Redis's table has four bytes a cell and may take as much as proto-max-bulk-len, here its default."""
+"""Redis limits its table, at four bytes per cell, to proto-max-bulk-len. This is that option's default."""
 
 _NO_STRINGS = "ERR The specified keys must contain string values"
 _BOTH = "ERR If you want both the length and indexes, please just use IDX."

@@ -1,6 +1,6 @@
-"""Lists (Redis: t_list.c). The value is `values.list.List`.
+"""List commands (Redis: t_list.c). The value type is `values.list.List`.
 
-`take` and `move` are also what the blocking commands do.
+The blocking commands reuse `take` and `move`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _MAXLEN_NEGATIVE = "ERR MAXLEN can't be negative"
 _PER_ELEMENT = "O(N) where N is the number of elements given."
 _FROM_END = "O(1) at the ends, O(log(N)) elsewhere, where N is the length of the list."
 _WHOLE = "O(N) where N is the length of the list."
-_PER_POPPED = "O(N) where N is the number of elements taken."
+_PER_POPPED = "O(N) where N is the number of elements popped."
 
 _list = partial(command, group="list", acl="list")
 _of_one = partial(_list, keys=(1, 1, 1))
@@ -50,7 +50,7 @@ def _push(context: Context, key: bytes, elements: list[bytes], *, left: bool) ->
 
 
 def _push_run(context: Context, argvs: list[list[bytes]], *, left: bool) -> list[Any] | None:
-    """Pushes in a row, if each puts one element into the same list, which is there."""
+    """Fast path for a run of single-element pushes onto one existing list."""
     held = context.mutable_for_run(argvs, List) if max(map(len, argvs)) == 3 else None
     if held is None:
         return None
@@ -69,7 +69,7 @@ def _push_if_there(context: Context, argv: list[bytes], *, left: bool) -> int:
 
 @_of_one(
     "LPUSH", -3, "write denyoom fast", since="1.0.0", access="RW insert", complexity=_PER_ELEMENT,
-    summary="Put elements at the head of a list", syntax="key element...", history="2.4.0 Takes several elements",
+    summary="Push elements onto the head of a list", syntax="key element...", history="2.4.0 Takes several elements",
     events="l lpush", run=partial(_push_run, left=True),
 )  # fmt: skip
 def lpush(context: Context, argv: list[bytes]) -> Any:
@@ -78,7 +78,7 @@ def lpush(context: Context, argv: list[bytes]) -> Any:
 
 @_of_one(
     "RPUSH", -3, "write denyoom fast", since="1.0.0", access="RW insert", complexity=_PER_ELEMENT,
-    summary="Put elements at the end of a list", syntax="key element...", history="2.4.0 Takes several elements",
+    summary="Push elements onto the tail of a list", syntax="key element...", history="2.4.0 Takes several elements",
     events="l rpush", run=partial(_push_run, left=False),
 )  # fmt: skip
 def rpush(context: Context, argv: list[bytes]) -> Any:
@@ -87,7 +87,7 @@ def rpush(context: Context, argv: list[bytes]) -> Any:
 
 @_of_one(
     "LPUSHX", -3, "write denyoom fast", since="2.2.0", access="RW insert", complexity=_PER_ELEMENT,
-    summary="Put elements at the head of a list that is there", syntax="key element...",
+    summary="Push elements onto the head of an existing list", syntax="key element...",
     history="4.0.0 Takes several elements", events="l lpush",
 )  # fmt: skip
 def lpushx(context: Context, argv: list[bytes]) -> Any:
@@ -96,7 +96,7 @@ def lpushx(context: Context, argv: list[bytes]) -> Any:
 
 @_of_one(
     "RPUSHX", -3, "write denyoom fast", since="2.2.0", access="RW insert", complexity=_PER_ELEMENT,
-    summary="Put elements at the end of a list that is there", syntax="key element...",
+    summary="Push elements onto the tail of an existing list", syntax="key element...",
     history="4.0.0 Takes several elements", events="l rpush",
 )  # fmt: skip
 def rpushx(context: Context, argv: list[bytes]) -> Any:
@@ -105,7 +105,7 @@ def rpushx(context: Context, argv: list[bytes]) -> Any:
 
 @_of_one(
     "LINSERT", 5, "write denyoom", since="2.2.0", access="RW insert", complexity=_WHOLE,
-    summary="Put an element before or after another one of a list", syntax="key where=(BEFORE|AFTER) pivot element",
+    summary="Insert a list element before or after a pivot", syntax="key where=(BEFORE|AFTER) pivot element",
     events="l linsert",
 )  # fmt: skip
 def linsert(context: Context, argv: list[bytes]) -> Any:
@@ -124,12 +124,11 @@ def linsert(context: Context, argv: list[bytes]) -> Any:
     return len(held)
 
 
-# Taking.
+# Popping and removing.
 
 
 def take(context: Context, key: bytes, count: int, *, left: bool) -> list[bytes]:
-    """Take up to `count` elements from an end of a list, the outermost first; none where there is no key. Raises
-    WRONGTYPE."""
+    """Pop up to `count` elements from one end, outermost first. A missing key yields none. Raises WRONGTYPE."""
     held = context.collection(key, List)
     if held is None or not count:
         return []
@@ -143,7 +142,7 @@ def take(context: Context, key: bytes, count: int, *, left: bool) -> list[bytes]
 
 
 def move(context: Context, source: bytes, target: bytes, *, from_left: bool, to_left: bool) -> bytes | None:
-    """Take an element from an end of one list and put it at an end of another; None where there is no source. Raises
+    """Pop an element from one list and push it onto another. Returns None if the source is missing. Raises
     WRONGTYPE."""
     if context.collection(source, List) is None:
         return None
@@ -154,7 +153,7 @@ def move(context: Context, source: bytes, target: bytes, *, from_left: bool, to_
 
 
 def is_left(word: bytes) -> bool:
-    """LEFT or RIGHT."""
+    """Parse LEFT (True) or RIGHT (False). Raises CommandError."""
     side = word.lower()
     if side not in (b"left", b"right"):
         raise CommandError(errors.SYNTAX)
@@ -190,7 +189,7 @@ def _pop(context: Context, argv: list[bytes], *, left: bool) -> Any:
 
 @_of_one(
     "LPOP", -2, "write fast", since="1.0.0", access="RW access delete", complexity=_PER_POPPED,
-    summary="Take elements from the head of a list", syntax="key [count]^6.2.0", traits="needs_keys", events="l lpop",
+    summary="Pop elements from the head of a list", syntax="key [count]^6.2.0", traits="needs_keys", events="l lpop",
 )  # fmt: skip
 def lpop(context: Context, argv: list[bytes]) -> Any:
     return _pop(context, argv, left=True)
@@ -198,7 +197,7 @@ def lpop(context: Context, argv: list[bytes]) -> Any:
 
 @_of_one(
     "RPOP", -2, "write fast", since="1.0.0", access="RW access delete", complexity=_PER_POPPED,
-    summary="Take elements from the end of a list", syntax="key [count]^6.2.0", traits="needs_keys", events="l rpop",
+    summary="Pop elements from the tail of a list", syntax="key [count]^6.2.0", traits="needs_keys", events="l rpop",
 )  # fmt: skip
 def rpop(context: Context, argv: list[bytes]) -> Any:
     return _pop(context, argv, left=False)
@@ -221,8 +220,8 @@ def move_events(call: Call) -> None:
 
 @_list(
     "LMPOP", -4, "write movablekeys", since="7.0.0", find_keys=numkeys_at(1), access="RW access delete",
-    complexity="O(N+M) where N is the number of keys and M the number of elements taken.",
-    summary="Take elements out of the first list that has some",
+    complexity="O(N+M) for N keys and M popped elements.",
+    summary="Pop elements from the first non-empty list",
     syntax="numkeys key... where=(LEFT|RIGHT) [COUNT count]", events=pop_events,
 )  # fmt: skip
 def lmpop(context: Context, argv: list[bytes]) -> Any:
@@ -253,7 +252,7 @@ def rpoplpush(context: Context, argv: list[bytes]) -> Any:
 
 @_of_one(
     "LREM", 4, "write", since="1.0.0", access="RW delete", complexity=_WHOLE,
-    summary="Remove elements that are equal to one", syntax="key count element", events="l lrem",
+    summary="Remove occurrences of a value from a list", syntax="key count element", events="l lrem",
 )  # fmt: skip
 def lrem(context: Context, argv: list[bytes]) -> Any:
     count = parse.integer(argv[2])
@@ -269,7 +268,7 @@ def lrem(context: Context, argv: list[bytes]) -> Any:
 
 
 def _span(size: int, first: bytes, last: bytes) -> tuple[int, int]:
-    """Positions `[start, end)` of a range whose ends may be negative, and beyond the list."""
+    """Parse inclusive, possibly negative indexes into a half-open range clamped to the list."""
     return _clipped(size, parse.integer(first), parse.integer(last))
 
 
@@ -282,7 +281,7 @@ def _clipped(size: int, start: int, end: int) -> tuple[int, int]:
 @_of_one(
     "LTRIM", 4, "write", since="1.0.0", access="RW delete",
     complexity="O(N) where N is the number of elements removed.",
-    summary="Remove what is outside of a range of a list", syntax="key start stop", events="l ltrim",
+    summary="Keep only a range of a list", syntax="key start stop", events="l ltrim",
 )  # fmt: skip
 def ltrim(context: Context, argv: list[bytes]) -> Any:
     _span(0, argv[2], argv[3])
@@ -305,7 +304,7 @@ def ltrim(context: Context, argv: list[bytes]) -> Any:
 
 
 def _position(held: List, word: bytes) -> int | None:
-    """A position that counts from the end when it is negative; None outside of the list."""
+    """Parse a possibly negative list index. Returns None if it is out of range."""
     position = parse.integer(word)
     if position < 0:
         position += held.size
@@ -360,7 +359,7 @@ def lrange(context: Context, argv: list[bytes]) -> Any:
 
 @_of_one(
     "LPOS", -3, "readonly", since="6.0.6", access="RO access", complexity=_WHOLE,
-    summary="Find the positions of elements that are equal to one",
+    summary="Find the indexes of a value in a list",
     syntax="key element [RANK rank] [COUNT num-matches] [MAXLEN len]",
 )  # fmt: skip
 def lpos(context: Context, argv: list[bytes]) -> Any:

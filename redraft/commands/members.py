@@ -1,4 +1,4 @@
-"""What the commands of sets, hashes and sorted sets share: scanning them, and drawing from them at random."""
+"""Scanning and random sampling, shared by the set, hash and sorted set commands."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ Matcher = Callable[[bytes], object]
 
 
 def scan_options(argv: list[bytes]) -> tuple[Matcher | None, int]:
-    """MATCH (None: everything matches) and COUNT of HSCAN, SSCAN, ZSCAN: they stand after the key and the cursor."""
+    """Parse the MATCH and COUNT options of HSCAN, SSCAN or ZSCAN. A matcher of None matches everything."""
     pattern, count = b"*", SCAN_DEFAULT_COUNT
     for position in range(3, len(argv), 2):
         word = argv[position].lower()
@@ -40,8 +40,8 @@ def scan_options(argv: list[bytes]) -> tuple[Matcher | None, int]:
 
 
 def scanned(held: Members, cursor: int, count: int, *, whole: bool) -> tuple[bytes, Sequence[int]]:
-    """The next cursor, and the positions to show now; all of them of a collection that Redis holds in its compact form
-    (`whole`)."""
+    """The next cursor and the member positions of one scan page. With `whole` the page has all members, as Redis
+    returns for compact encodings."""
     if whole:
         return b"0", range(len(held))
     positions, following = held.scan(cursor, count)
@@ -49,7 +49,7 @@ def scanned(held: Members, cursor: int, count: int, *, whole: bool) -> tuple[byt
 
 
 def draw_count(word: bytes) -> int:
-    """The count of SRANDMEMBER, HRANDFIELD, ZRANDMEMBER: negative for members that may be repeated."""
+    """Parse the count of SRANDMEMBER, HRANDFIELD or ZRANDMEMBER. A negative count allows repeats."""
     count = parse.integer(word)
     if count < -INT64_MAX:
         raise CommandError(_COUNT_OUT_OF_RANGE)
@@ -57,9 +57,9 @@ def draw_count(word: bytes) -> int:
 
 
 def draw(random: Random, size: int, count: int) -> list[int]:
-    """Positions drawn from `size`, which is not 0: `count` different ones at most, or `-count` that may be repeated.
+    """Sample positions below a nonzero `size`: up to `count` distinct ones, or `-count` with replacement.
 
-    For reads only: what `sample` draws may change from one version of Python to the next.
+    Use this only for reads, because the results of `sample` may differ between Python versions.
     """
     if count < 0:
         if -count > MAX_DRAWS:

@@ -1,4 +1,4 @@
-"""Looking into values: OBJECT, MEMORY USAGE, and DEBUG OBJECT's facts (Redis: object.c)."""
+"""Value introspection: OBJECT, MEMORY USAGE and helpers for DEBUG OBJECT (Redis: object.c)."""
 
 from __future__ import annotations
 
@@ -29,18 +29,18 @@ _about_key = partial(
 )  # fmt: skip
 
 container(
-    "OBJECT", -2, group="generic", since="2.2.3", summary="What can be told about a key's value", help_since="6.2.0",
+    "OBJECT", -2, group="generic", since="2.2.3", summary="Inspect a key's value", help_since="6.2.0",
     help_acl="keyspace",
 )  # fmt: skip
 
 
 def encoding(value: AnyValue) -> bytes:
-    """What OBJECT ENCODING answers for a value."""
+    """A value's encoding, as reported by OBJECT ENCODING."""
     return string.encoding(value) if isinstance(value, (bytes, bytearray)) else value.encoding()
 
 
 def refcount(value: AnyValue) -> int:
-    """What OBJECT REFCOUNT answers for a value."""
+    """A value's reference count, as reported by OBJECT REFCOUNT."""
     if isinstance(value, bytes) and len(value) <= 4:
         number = parse_int64(value)
         if number is not None and 0 <= number < SHARED_INTEGERS:
@@ -49,7 +49,7 @@ def refcount(value: AnyValue) -> int:
 
 
 @_about_key(
-    "OBJECT ENCODING", since="2.2.3", summary="Tell how Redis would hold a key's value in memory", syntax="key",
+    "OBJECT ENCODING", since="2.2.3", summary="Get the encoding that Redis would use for a value", syntax="key",
     traits="misses_nothing looks_only",
 )  # fmt: skip
 def object_encoding(context: Context, argv: list[bytes]) -> Any:
@@ -58,7 +58,7 @@ def object_encoding(context: Context, argv: list[bytes]) -> Any:
 
 
 @_about_key(
-    "OBJECT REFCOUNT", since="2.2.3", summary="Tell how many references Redis would hold to a key's value",
+    "OBJECT REFCOUNT", since="2.2.3", summary="Get the reference count that Redis would report for a value",
     syntax="key", traits="misses_nothing looks_only",
 )  # fmt: skip
 def object_refcount(context: Context, argv: list[bytes]) -> Any:
@@ -67,7 +67,7 @@ def object_refcount(context: Context, argv: list[bytes]) -> Any:
 
 
 @_about_key(
-    "OBJECT IDLETIME", since="2.2.3", summary="Seconds since a key was used; 0 where no key is evicted", syntax="key",
+    "OBJECT IDLETIME", since="2.2.3", summary="Get a key's idle time in seconds; 0 if eviction is off", syntax="key",
     traits="misses_nothing looks_only",
 )  # fmt: skip
 def object_idletime(context: Context, argv: list[bytes]) -> Any:
@@ -81,7 +81,7 @@ def object_idletime(context: Context, argv: list[bytes]) -> Any:
 
 
 @_about_key(
-    "OBJECT FREQ", since="4.0.0", summary="The logarithmic counter of a key's uses, under an LFU policy", syntax="key",
+    "OBJECT FREQ", since="4.0.0", summary="Get a key's logarithmic access counter (LFU policies only)", syntax="key",
     traits="misses_nothing looks_only",
 )  # fmt: skip
 def object_freq(context: Context, argv: list[bytes]) -> Any:
@@ -92,7 +92,7 @@ def object_freq(context: Context, argv: list[bytes]) -> Any:
     return context.uses.frequency_of(context.db, argv[2])
 
 
-container("MEMORY", -2, group="server", since="4.0.0", summary="What can be told about memory", help_since="4.0.0")
+container("MEMORY", -2, group="server", since="4.0.0", summary="Inspect memory usage", help_since="4.0.0")
 
 
 @command(

@@ -1,7 +1,7 @@
-"""Walking over the options of a call, so that the words which belong to one are not taken for others.
+"""Iteration over a call's options, without mistaking an option's argument for another option.
 
-Example. In `SORT k STORE store ALPHA` a key has the name of an option, and in `XREADGROUP GROUP block c STREAMS s >` a
-group has one.
+For example, the key in `SORT k STORE store ALPHA` and the group in `XREADGROUP GROUP block c STREAMS s >` are spelled
+like options.
 """
 
 from __future__ import annotations
@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 
 OF_READING = {b"block": 1, b"count": 1, b"group": 2}
-"""How many words belong to the options of XREAD and XREADGROUP."""
+"""The argument count of each XREAD and XREADGROUP option."""
 OF_MIGRATING = {b"auth": 1, b"auth2": 2}
-"""How many words belong to each option of MIGRATE."""
+"""The argument count of each MIGRATE option."""
 
 
 def options(argv: list[bytes], start: int, words_of: Mapping[bytes, int]) -> Iterator[tuple[bytes, int]]:
-    """The options from `argv[start]` on, in lower case, and the position of each. `words_of` says how many words belong
-    to those that have some."""
+    """Yield (lower-case option, position) from `argv[start]` onward. `words_of` gives each option's argument count,
+    which defaults to 0."""
     at = start
     while at < len(argv):
         option = argv[at].lower()
@@ -25,7 +25,7 @@ def options(argv: list[bytes], start: int, words_of: Mapping[bytes, int]) -> Ite
 
 
 def block_time_at(argv: list[bytes]) -> int:
-    """The position of the time for which an XREAD or XREADGROUP may wait; 0 where it may not."""
+    """The position of the BLOCK timeout in an XREAD or XREADGROUP, or 0 if there is none."""
     found = 0
     for option, at in options(argv, 1, OF_READING):
         if option == b"streams":

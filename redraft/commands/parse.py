@@ -1,4 +1,4 @@
-"""Converters from arguments to values; each owns the error text for what it refuses."""
+"""Argument parsers, which raise CommandError with Redis's message for invalid input."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ UINT64_MAX = (1 << 64) - 1
 
 
 def integer(data: StringValue, error: str = errors.NOT_AN_INTEGER) -> int:
-    """A signed 64-bit integer in its canonical decimal form."""
+    """Parse a signed 64-bit integer in canonical decimal form."""
     number = parse_int64(data)
     if number is None:
         raise CommandError(error)
@@ -30,7 +30,7 @@ def integer(data: StringValue, error: str = errors.NOT_AN_INTEGER) -> int:
 
 
 def integer_in(data: bytes, low: int, high: int, error: str) -> int:
-    """An integer between `low` and `high`, both included; anything else is `error`."""
+    """Parse an integer from `low` to `high` inclusive. Any other input raises `error`."""
     number = parse_int64(data)
     if number is None or not low <= number <= high:
         raise CommandError(error)
@@ -38,7 +38,7 @@ def integer_in(data: bytes, low: int, high: int, error: str) -> int:
 
 
 def positive(data: bytes, error: str = errors.MUST_BE_POSITIVE) -> int:
-    """An integer of at least 0 (Redis's getPositiveLongFromObject words)."""
+    """Parse a non-negative integer, with the errors of Redis's getPositiveLongFromObject."""
     number = integer(data)
     if number < 0:
         raise CommandError(error)
@@ -46,8 +46,8 @@ def positive(data: bytes, error: str = errors.MUST_BE_POSITIVE) -> int:
 
 
 def maybe_strtod(data: StringValue) -> float | None:
-    """The double that C's `strtod` reads from the whole of `data`, or None; spaces, NaN and nothing are refused. What
-    is too large is infinite, what is too small is 0."""
+    """Parse all of `data` like C's `strtod`. Returns None for invalid or empty input, whitespace and NaN. Overflow
+    gives infinity and underflow gives 0."""
     if data.isdigit():
         return float(data)
     if not _FLOAT.match(data):
@@ -60,7 +60,7 @@ def maybe_strtod(data: StringValue) -> float | None:
 
 
 def maybe_float(data: StringValue) -> float | None:
-    """As `maybe_strtod`, and what is too large or too small for a double is refused (util.c, string2d)."""
+    """Like `maybe_strtod`, but also rejects overflow and underflow (util.c, string2d)."""
     number = maybe_strtod(data)
     if number is None or (math.isinf(number) and b"n" not in data.lower()) or (number == 0 and _NOT_ZERO.match(data)):
         return None
@@ -68,7 +68,7 @@ def maybe_float(data: StringValue) -> float | None:
 
 
 def floating(data: StringValue, error: str = errors.NOT_A_FLOAT) -> float:
-    """A double; infinities are allowed, NaN is not."""
+    """Parse a double. Infinities are allowed, NaN is not."""
     number = maybe_float(data)
     if number is None:
         raise CommandError(error)
@@ -76,7 +76,7 @@ def floating(data: StringValue, error: str = errors.NOT_A_FLOAT) -> float:
 
 
 def database_number(data: bytes, count: int) -> int:
-    """A database's number, in the words of getIntFromObjectOrReply and then of selectDb."""
+    """Parse a database index, with the errors of Redis's getIntFromObjectOrReply and selectDb."""
     number = integer(data)
     if not INT_MIN <= number <= INT_MAX:
         raise CommandError(f"{errors.OUT_OF_RANGE}, value must between {INT_MIN} and {INT_MAX}")
@@ -86,7 +86,7 @@ def database_number(data: bytes, count: int) -> int:
 
 
 def cursor(data: bytes) -> int:
-    """A SCAN cursor: what `strtoul` takes for a 64-bit number, so also nothing at all, and a sign."""
+    """Parse a 64-bit SCAN cursor like `strtoul`, which also accepts a sign and empty input."""
     match = _CURSOR.match(data)
     if match is None or (number := int(match[2] or b"0")) > UINT64_MAX:
         raise CommandError(errors.INVALID_CURSOR)

@@ -1,7 +1,7 @@
-"""Sets (Redis: t_set.c). The value is `values.set.Set`.
+"""Set commands (Redis: t_set.c). The value type is `values.set.Set`.
 
-What SPOP draws comes from the log entry's randomness and the members' order, which are the same on every replica. It is
-drawn by `Random.random`, the one method that Python promises to keep as it is: replicas may run on different versions.
+SPOP is deterministic, because the log entry's seed and the member order are the same on every replica. Replicas may run
+different Python versions, so it uses only `Random.random`, whose output Python guarantees to keep stable.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from redraft.resp.reply import SetReply
 from redraft.values.set import Set
 
 REBUILD_FACTOR = 5
-"""Redis's SPOP builds a new set of the members that stay if they are this many times fewer than those that go. Here the
-set only takes the encoding that such a new set would have."""
+"""Redis's SPOP rebuilds the set if it pops at least this many times as many members as remain. Here that affects only
+the reported encoding."""
 
 _NUMKEYS_NOT_POSITIVE = "ERR numkeys should be greater than 0"
 _TOO_MANY_KEYS = "ERR Number of keys can't be greater than number of args"
@@ -110,8 +110,8 @@ def smove(context: Context, argv: list[bytes]) -> Any:
 
 
 @_of_one(
-    "SPOP", -2, "write fast", since="1.0.0", summary="Take members out of a set at random",
-    complexity="O(N) where N is the number of members taken.", access="RW access delete", tips=_RANDOM,
+    "SPOP", -2, "write fast", since="1.0.0", summary="Pop random members from a set",
+    complexity="O(N) where N is the number of members popped.", access="RW access delete", tips=_RANDOM,
     syntax="key [count]^3.2.0", traits="needs_keys", events="s spop",
 )  # fmt: skip
 def spop(context: Context, argv: list[bytes]) -> Any:
@@ -153,7 +153,7 @@ def scard(context: Context, argv: list[bytes]) -> Any:
 
 
 @_of_one(
-    "SISMEMBER", 3, "readonly fast", since="1.0.0", summary="Tell whether a set has a member", access="RO",
+    "SISMEMBER", 3, "readonly fast", since="1.0.0", summary="Check whether a set has a member", access="RO",
     syntax="key member",
 )  # fmt: skip
 def sismember(context: Context, argv: list[bytes]) -> Any:
@@ -162,7 +162,7 @@ def sismember(context: Context, argv: list[bytes]) -> Any:
 
 
 @_of_one(
-    "SMISMEMBER", -3, "readonly fast", since="6.2.0", summary="Tell which of several members a set has",
+    "SMISMEMBER", -3, "readonly fast", since="6.2.0", summary="Check several values for membership in a set",
     complexity=_PER_MEMBER, access="RO access", syntax="key member...", traits="always_answers",
 )  # fmt: skip
 def smismember(context: Context, argv: list[bytes]) -> Any:
@@ -198,8 +198,8 @@ def srandmember(context: Context, argv: list[bytes]) -> Any:
 
 
 @_of_one(
-    "SSCAN", -3, "readonly", since="2.8.0", summary="Walk through the members of a set, a few at each call",
-    complexity="O(COUNT) for each call, O(N) for the whole walk.", access="RO access", tips=_RANDOM,
+    "SSCAN", -3, "readonly", since="2.8.0", summary="Iterate over a set with a cursor",
+    complexity="O(COUNT) per call, O(N) for a full scan.", access="RO access", tips=_RANDOM,
     syntax="key cursor [MATCH pattern] [COUNT count]", traits="always_answers",
 )  # fmt: skip
 def sscan(context: Context, argv: list[bytes]) -> Any:
@@ -258,9 +258,9 @@ def _difference(sets: list[Set | None]) -> list[bytes]:
 
 
 def _takes_away(sets: list[Set | None]) -> bool:
-    """Whether a difference is had more cheaply by taking the other sets' members away, one by one, than by looking
-    each member of the first set up in all others. (Redis chooses so too, and it shows in OBJECT ENCODING: a set from
-    which members were taken away keeps its encoding.)"""
+    """Whether it is cheaper to compute a difference by removing the other sets' members than by looking up each member
+    of the first. Redis makes the same choice, which shows in OBJECT ENCODING: removal keeps the first set's
+    encoding."""
     first = sets[0]
     present = [held for held in sets if held is not None]
     return first is not None and len(first) * len(present) // 2 > sum(map(len, present))
@@ -274,7 +274,7 @@ def _store(context: Context, key: bytes, stored: Set) -> int:
 
 
 @_of_many(
-    "SINTER", -2, "readonly", since="1.0.0", summary="Get the members that all sets have", complexity=_SMALLEST,
+    "SINTER", -2, "readonly", since="1.0.0", summary="Get the intersection of sets", complexity=_SMALLEST,
     access="RO access", tips=_UNORDERED, syntax="key...",
 )  # fmt: skip
 def sinter(context: Context, argv: list[bytes]) -> Any:
@@ -282,7 +282,7 @@ def sinter(context: Context, argv: list[bytes]) -> Any:
 
 
 @_of_many(
-    "SINTERSTORE", -3, "write denyoom", since="1.0.0", summary="Store the members that all sets have",
+    "SINTERSTORE", -3, "write denyoom", since="1.0.0", summary="Store the intersection of sets",
     complexity=_SMALLEST, access="RW update; RO access", syntax="destination key...", events="s sinterstore|del",
     traits="walks_values",
 )  # fmt: skip
@@ -291,7 +291,7 @@ def sinterstore(context: Context, argv: list[bytes]) -> Any:
 
 
 @_set(
-    "SINTERCARD", -3, "readonly movablekeys", since="7.0.0", summary="Count the members that all sets have",
+    "SINTERCARD", -3, "readonly movablekeys", since="7.0.0", summary="Get the size of the intersection of sets",
     complexity=_SMALLEST, find_keys=numkeys_at(1), access="RO access", syntax="numkeys key... [LIMIT limit]",
 )  # fmt: skip
 def sintercard(context: Context, argv: list[bytes]) -> Any:
@@ -315,7 +315,7 @@ def sintercard(context: Context, argv: list[bytes]) -> Any:
 
 
 @_of_many(
-    "SUNION", -2, "readonly", since="1.0.0", summary="Get the members that any of the sets has", complexity=_ALL_SETS,
+    "SUNION", -2, "readonly", since="1.0.0", summary="Get the union of sets", complexity=_ALL_SETS,
     access="RO access", tips=_UNORDERED, syntax="key...",
 )  # fmt: skip
 def sunion(context: Context, argv: list[bytes]) -> Any:
@@ -323,7 +323,7 @@ def sunion(context: Context, argv: list[bytes]) -> Any:
 
 
 @_of_many(
-    "SUNIONSTORE", -3, "write denyoom", since="1.0.0", summary="Store the members that any of the sets has",
+    "SUNIONSTORE", -3, "write denyoom", since="1.0.0", summary="Store the union of sets",
     complexity=_ALL_SETS, access="OW update; RO access", syntax="destination key...", events="s sunionstore|del",
     traits="walks_values",
 )  # fmt: skip
@@ -332,7 +332,7 @@ def sunionstore(context: Context, argv: list[bytes]) -> Any:
 
 
 @_of_many(
-    "SDIFF", -2, "readonly", since="1.0.0", summary="Get the members of the first set that no other has",
+    "SDIFF", -2, "readonly", since="1.0.0", summary="Get the first set minus the other sets",
     complexity=_ALL_SETS, access="RO access", tips=_UNORDERED, syntax="key...",
 )  # fmt: skip
 def sdiff(context: Context, argv: list[bytes]) -> Any:
@@ -340,7 +340,7 @@ def sdiff(context: Context, argv: list[bytes]) -> Any:
 
 
 @_of_many(
-    "SDIFFSTORE", -3, "write denyoom", since="1.0.0", summary="Store the members of the first set that no other has",
+    "SDIFFSTORE", -3, "write denyoom", since="1.0.0", summary="Store the first set minus the other sets",
     complexity=_ALL_SETS, access="OW update; RO access", syntax="destination key...", events="s sdiffstore|del",
     traits="walks_values",
 )  # fmt: skip

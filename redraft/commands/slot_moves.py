@@ -1,15 +1,16 @@
-"""The internal commands by which slots move from one shard to another (`keyspace.ownership`): nodes put them into the
-logs of both.
+"""Internal commands for slot migration, logged by the source and destination shards (`keyspace.ownership`).
 
-At the source: SEAL, then GIVE, or UNSEAL. At the destination: RECEIVE begins an attempt, BULK has the keys of some
-places, BRING some that have changed since, OWN the last ones, and makes the shard the owner; or DECLINE. CLEAR deletes
-at either what is left of a move that is over. SETTLE is logged only after a recovery. GENERATIONS precedes the keys of
-a split, so that the new shard's image can begin as a checkpoint of the source's (`node.replica.flusher`).
+* The source logs SEAL, then GIVE to commit or UNSEAL to abort.
+* The destination logs RECEIVE to start an attempt, BULK for each range of keys, BRING for keys changed since, and OWN
+  for the last keys and the ownership transfer. DECLINE aborts.
+* Both log CLEAR to delete the leftover keys of a finished migration.
+* SETTLE is logged only after a recovery.
+* GENERATIONS precedes the keys of a split, so that the new shard's image can start as a checkpoint of the source's
+  (`node.replica.flusher`).
 
-A key is brought as its record, as the image has it (`values.codec`); an empty one says that the key is gone. A large
-value comes in portions: behind the first one the number of the database has a `+`, and what comes is added. Each shard
-has a clock of its own. RECEIVE, BULK and BRING answer the destination's time, so that the source can say by how much
-deadlines are to be shifted.
+Keys are transferred as image records (`values.codec`), and an empty record is a deletion. A large value is sent in
+portions; after the first, a `+` follows the database number and the data is appended. Each shard has its own clock, so
+RECEIVE, BULK and BRING return the destination's time, from which the source computes an offset for deadlines.
 """
 
 from __future__ import annotations
@@ -35,15 +36,15 @@ from redraft.values import codec
 from redraft.values.value import is_divisible
 
 CLEARED_KEYS = 250
-"""About so many keys are deleted by one entry, two milliseconds' work."""
+"""The approximate number of keys deleted per log entry, 2 ms of work."""
 MEASURED_KEYS = 2048
-"""More than one command brings, so that the size of its collections is measured and not extrapolated."""
+"""Exceeds the number of keys in one command, so that all imported collections are measured and none is extrapolated."""
 LAST_MS = 2**63 - 1
 """The latest deadline that a record can hold."""
 MORE = Status(b"MORE")
-"""The reply where keys are left to delete: the command must be logged again."""
+"""The reply if keys remain to be deleted. The command must be logged again."""
 MISSED = Status(b"MISSED")
-"""The reply to a bulk that has come without its keys."""
+"""The reply to a BULK whose payload is missing."""
 OWNED = Status(b"OWNED")
 DECLINED = Status(b"DECLINED")
 
@@ -51,7 +52,7 @@ _word = partial(command, flags="write admin", group="server", since="7.0.0", int
 
 
 def pack_slots(ranges: SlotRanges) -> bytes:
-    """Slots as an argument of these commands.
+    """Encode slot ranges as a command argument.
 
     >>> pack_slots(((0, 5), (7, 7)))
     b'0-5,7-7'
@@ -66,7 +67,7 @@ def unpack_slots(word: bytes) -> SlotRanges:
 
 
 def _owned(context: Context, slots: bytes) -> Ownership:
-    """What the shard owns; `slots` are what it has if it never took part in a move."""
+    """The shard's ownership record. Before its first migration, the record is built from the initial `slots`."""
     return context.keyspace.ownership or Ownership(unpack_slots(slots))
 
 
@@ -78,7 +79,7 @@ def _known(context: Context) -> Ownership:
 
 @contextmanager
 def _accounted(context: Context, move: int) -> Iterator[None]:
-    """Attribute the memory that is allocated or freed in the block to a move."""
+    """Attribute the memory allocated or freed in the block to a migration."""
     before_bytes = _measure(context)
     yield
     context.keyspace.migrations.add(move, _measure(context) - before_bytes)
@@ -91,7 +92,7 @@ def _measure(context: Context) -> int:
 
 
 def _delete_some(context: Context, move: int, slots: SlotRanges) -> bool:
-    """Delete some of the keys that a move has left behind. Returns whether more may be left."""
+    """Delete a batch of a migration's leftover keys. Returns whether more may remain."""
     with _accounted(context, move):
         deleted = context.keyspace.delete_slots(slots, CLEARED_KEYS)
         for database in context.keyspace.parts() if deleted else ():
@@ -101,7 +102,7 @@ def _delete_some(context: Context, move: int, slots: SlotRanges) -> bool:
 
 @_word(
     "REDRAFT SEAL", 5, traits="urgent",
-    summary="Take slots from this shard: <move> <slots> <all slots that it began with>",
+    summary="Stop serving the slots of an outgoing migration: <move> <slots> <initial-slots>",
 )  # fmt: skip
 def seal(context: Context, argv: list[bytes]) -> Reply:
     slots = unpack_slots(argv[3])
@@ -112,21 +113,21 @@ def seal(context: Context, argv: list[bytes]) -> Reply:
 
 
 def _send_on(context: Context, gone: frozenset[int]) -> None:
-    """End the waits for keys in slots that this shard no longer owns."""
+    """Unblock the commands that wait for keys in slots that this shard no longer owns."""
     keyspace = context.keyspace
     for waiter in keyspace.waiters.replicated():
         if any(key_slot(key) in gone for key in waiter.keys):
             keyspace.remove_waiter(waiter.token)
-            context.served.append((waiter.token, waiter))  # it may begin again elsewhere
+            context.served.append((waiter.token, waiter))  # can be retried on the new owner
 
 
-@_word("REDRAFT UNSEAL", 3, summary="Give slots back to this shard, since the other one has declined: <move>")
+@_word("REDRAFT UNSEAL", 3, summary="Take back the slots of a declined migration: <move>")
 def unseal(context: Context, argv: list[bytes]) -> Reply:
     context.keyspace.ownership = _known(context).unseal(parse.positive(argv[2]))
     return OK
 
 
-@_word("REDRAFT GIVE", 3, summary="Another shard owns the slots that were taken from this one: <move>")
+@_word("REDRAFT GIVE", 3, summary="Record that the destination owns the sealed slots: <move>")
 def give(context: Context, argv: list[bytes]) -> Reply:
     context.keyspace.ownership = _known(context).give(parse.positive(argv[2]))
     return OK
@@ -134,7 +135,7 @@ def give(context: Context, argv: list[bytes]) -> Reply:
 
 @_word(
     "REDRAFT RECEIVE", 6,
-    summary="Begin to take the keys of slots: <move> <attempt> <slots> <all slots that this shard began with>",
+    summary="Start an attempt to import slots: <move> <attempt> <slots> <initial-slots>",
 )  # fmt: skip
 def receive(context: Context, argv: list[bytes]) -> Reply:
     move, attempt, slots = parse.positive(argv[2]), parse.positive(argv[3]), unpack_slots(argv[4])
@@ -144,7 +145,7 @@ def receive(context: Context, argv: list[bytes]) -> Reply:
         return OWNED
     received = ownership.receive(move, attempt, slots)
     context.keyspace.brought_bytes = 0
-    if _delete_some(context, move, slots):  # of an earlier attempt
+    if _delete_some(context, move, slots):  # keys left by an earlier attempt
         context.keyspace.ownership = ownership.decline(move, attempt - 1, slots)
         return MORE
     context.keyspace.ownership = received
@@ -154,7 +155,7 @@ def receive(context: Context, argv: list[bytes]) -> Reply:
 
 @_word(
     "REDRAFT GENERATIONS", -3, level=CHECKPOINTS,
-    summary="If no key is here, give the databases these generations, but none that was dropped: <generations>",
+    summary="Adopt database generations if the shard is empty, never reusing dropped ones: <generations>",
 )  # fmt: skip
 def take_generations(context: Context, argv: list[bytes]) -> Reply:
     context.keyspace.take_generations([parse.positive(each) for each in argv[2:]])
@@ -164,8 +165,7 @@ def take_generations(context: Context, argv: list[bytes]) -> Reply:
 
 @_word(
     "REDRAFT BRING", -6, flags="write admin denyoom",
-    summary="Some of the keys: <move> <attempt> <number> <ms that deadlines are later here>"
-    " [<database> <key> <record> ...]",
+    summary="Import a chunk of keys: <move> <attempt> <number> <clock-offset-ms> [<database> <key> <record> ...]",
 )  # fmt: skip
 def bring(context: Context, argv: list[bytes]) -> Reply:
     move, attempt, number = map(parse.positive, argv[2:5])
@@ -177,7 +177,7 @@ def bring(context: Context, argv: list[bytes]) -> Reply:
 
 @_word(
     "REDRAFT BULK", 8, flags="write admin denyoom", traits="alone", level=BULKS,
-    summary="As BRING, with the keys in one argument: <move> <attempt> <number> <ms> <origin> <keys>",
+    summary="Import a packed chunk of keys: <move> <attempt> <number> <clock-offset-ms> <origin> <keys>",
 )  # fmt: skip
 def bring_bulk(context: Context, argv: list[bytes]) -> Reply:
     bring(context, argv[:6])
@@ -190,7 +190,7 @@ def bring_bulk(context: Context, argv: list[bytes]) -> Reply:
             database.bring_strings(brought.string_keys, brought.strings)
             _note_new(context, database, brought.string_keys)
         _take_records(context, [brought.database] * len(brought.keys), brought.keys, brought.records, int(argv[5]))
-    if len(brought.keys) > 1:  # a portion of a large value comes alone, and its key may be gone
+    if len(brought.keys) > 1:  # a single key may be a portion of a large value that has since expired
         _database(context, brought.database).dirty_by_slot(brought.keys)
     context.keyspace.brought_bytes += len(argv[7])
     return context.now_ms
@@ -198,8 +198,7 @@ def bring_bulk(context: Context, argv: list[bytes]) -> Reply:
 
 @_word(
     "REDRAFT OWN", -7, traits="urgent",
-    summary="As BRING, with the last of the keys, behind the other shard's scripts and functions: then the slots are"
-    " this shard's",
+    summary="Import the source's scripts, functions and last keys, then take ownership of the slots",
 )  # fmt: skip
 def own(context: Context, argv: list[bytes]) -> Reply:
     bring(context, [*argv[:6], *argv[7:]])
@@ -219,7 +218,7 @@ def usage(context: Context, argv: list[bytes]) -> Reply:
 
 
 def _take(context: Context, brought: list[bytes], later_ms: int) -> None:
-    """Set the keys that were brought; those that have a time to live keep what is left of it."""
+    """Store imported keys, preserving their remaining TTLs."""
     numbers, keys, records = brought[::3], brought[1::3], brought[2::3]
     if len({*numbers}) == 1 and numbers[0].isdigit() and (strings := codec.maybe_strings(records)) is not None:
         _take_strings(context, numbers[0], keys, strings)
@@ -252,7 +251,7 @@ def _take_records(
 
 
 def _database(context: Context, word: bytes) -> Database:
-    """The database that keys are brought to; it is made if this shard has fewer."""
+    """The destination database for imported keys, created if this shard has too few."""
     keyspace = context.keyspace
     if word == RECEIPTS:
         return keyspace.receipts
@@ -264,13 +263,13 @@ def _database(context: Context, word: bytes) -> Database:
 
 
 def _note_new(context: Context, database: Database, keys: list[bytes]) -> None:
-    """Note a use of keys that have just arrived, so that eviction treats them as any others."""
+    """Record an access to imported keys, so that they become eviction candidates like any other key."""
     if context.uses is not None and database is not context.keyspace.receipts:
         context.uses.of(database).note(keys, context.uses.now_ms)
 
 
 def _add(database: Database, key: bytes, record: bytes, now_ms: int) -> None:
-    """Add the next portion to a value. If its key is gone since the first one, its time was over."""
+    """Append the next portion to a value, unless the key has expired since the first portion."""
     value, portion = database.mutable(key, now_ms), codec.decode(record)[0]
     if isinstance(value, bytearray) and isinstance(portion, bytearray):
         value += portion
@@ -278,7 +277,7 @@ def _add(database: Database, key: bytes, record: bytes, now_ms: int) -> None:
         value.join(portion)
 
 
-@_word("REDRAFT DECLINE", 6, summary="Take nothing more of a move: <move> <attempt> <slots> <all slots it began with>")
+@_word("REDRAFT DECLINE", 6, summary="Abort an incoming migration: <move> <attempt> <slots> <initial-slots>")
 def decline(context: Context, argv: list[bytes]) -> Reply:
     move, attempt, slots = parse.positive(argv[2]), parse.positive(argv[3]), unpack_slots(argv[4])
     ownership = _owned(context, argv[5])
@@ -286,7 +285,7 @@ def decline(context: Context, argv: list[bytes]) -> Reply:
     return OWNED if declined is ownership else DECLINED
 
 
-@_word("REDRAFT CLEAR", 3, summary="Delete what a move that is over has left behind: <move>")
+@_word("REDRAFT CLEAR", 3, summary="Delete the leftover keys of a finished migration: <move>")
 def clear(context: Context, argv: list[bytes]) -> Reply:
     move, ownership = parse.positive(argv[2]), context.keyspace.ownership
     context.keyspace.at_hand.clear()
@@ -302,7 +301,7 @@ def clear(context: Context, argv: list[bytes]) -> Reply:
 
 @_word(
     "REDRAFT SETTLE", 5, level=SETTLING,
-    summary="After a recovery: own these slots and no others, whatever was under way: <move> <epoch> <slots>",
+    summary="Set slot ownership after a recovery, overriding running migrations: <move> <epoch> <slots>",
 )  # fmt: skip
 def settle(context: Context, argv: list[bytes]) -> Reply:
     move, epoch, slots = parse.positive(argv[2]), parse.positive(argv[3]), unpack_slots(argv[4])

@@ -1,7 +1,7 @@
-"""SORT and SORT_RO (Redis: sort.c): the elements of a list, a set or a sorted set in order, perhaps by other keys.
+"""SORT and SORT_RO (Redis: sort.c).
 
-SORT is a write because it may store what it has sorted. A set that is not to be sorted has its own order here; stored,
-it is sorted by its bytes, as in Redis. Strings are compared by their bytes, not by a locale.
+SORT is a write because it can store its result. With sorting disabled, a set is returned in its internal order but
+stored in byte order, as in Redis. Strings are compared bytewise, not by locale.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ class _Asked:
 
     @property
     def as_it_is(self) -> bool:
-        """Whether nothing is to be sorted: BY names a pattern without a star."""
+        """Whether sorting is disabled by a BY pattern without `*`."""
         return self.by is not None and b"*" not in self.by
 
 
@@ -79,18 +79,18 @@ def _options(argv: list[bytes], *, may_store: bool) -> _Asked:
 
 
 def _strays(argv: list[bytes]) -> bool:
-    """Whether BY and GET may name keys of other slots than that of what is sorted."""
+    """Whether a BY or GET pattern may refer to keys outside the sorted key's slot."""
     try:
         asked = _options(argv, may_store=True)
     except CommandError:
-        return False  # the shard of its key refuses it
+        return False  # the key's shard will report the error
     patterns = [pattern for pattern in (asked.by, *asked.patterns) if pattern is not None and b"*" in pattern]
     return any(maybe_pattern_slot(pattern) != key_slot(argv[1]) for pattern in patterns)
 
 
 def _followed(context: Context, asked: _Asked, pattern: bytes, element: bytes) -> bytes | None:
-    """The string that a pattern names for an element: `#` is the element itself, `*` stands for it in a key's name, and
-    `->` separates the name from a hash's field."""
+    """Look up a BY or GET pattern for an element. `#` is the element itself, `*` is replaced with it in the key name,
+    and `->` selects a hash field."""
     if pattern == b"#":
         return element
     before, star, after = pattern.partition(b"*")
@@ -128,7 +128,7 @@ def _ordered(context: Context, asked: _Asked, elements: list[bytes]) -> list[byt
 
 
 def _number(weight: bytes | None) -> float:
-    """A weight as a double; 0 where there is none."""
+    """Parse a weight as a double. A missing weight is 0."""
     if weight is None:
         return 0.0
     number = parse.maybe_float(weight.lstrip(b" \t\n\v\f\r") or weight) if weight else 0.0
@@ -185,7 +185,7 @@ def _sorted(context: Context, argv: list[bytes], *, may_store: bool) -> Any:
     return len(found)
 
 
-_PATTERNS = "RO access: of `BY` and `GET`, by what is in the key"
+_PATTERNS = "RO access: the `BY` and `GET` keys depend on the elements being sorted"
 _sort = partial(
     command, group="generic", complexity=_COMPLEXITY, keys=(1, 1, 1), acl="set sortedset list dangerous", strays=_strays
 )
@@ -194,8 +194,8 @@ _sort = partial(
 @_sort(
     "SORT", -2, "write denyoom movablekeys", since="1.0.0", traits="walks_values",
     find_keys=KeywordFinder((b"STORE",), 2, others=(b"by", b"get"), anywhere=True),
-    access=f"RO access; {_PATTERNS}; OW update: behind `STORE`, which may stand anywhere",
-    summary="Sort the elements of a list, a set or a sorted set, and perhaps store them",
+    access=f"RO access; {_PATTERNS}; OW update: follows `STORE`, which can be at any position",
+    summary="Sort a list, set or sorted set, and optionally store the result",
     syntax="key [BY pattern@1] [LIMIT {offset count}] [GET pattern@1]... order=[ASC|DESC] sorting=[ALPHA] [STORE "
     "destination]", events="l sortstore|del",
 )  # fmt: skip

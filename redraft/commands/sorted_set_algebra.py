@@ -1,7 +1,7 @@
-"""Several sorted sets at once: union, intersection, difference (Redis: t_zset.c, zunionInterDiffGenericCommand).
+"""Union, intersection and difference of sorted sets (Redis: t_zset.c, zunionInterDiffGenericCommand).
 
-A set may stand wherever a sorted set may: each of its members has the score 1. Sums are made in the order of the
-inputs' sizes, as Redis makes them, since the last digit of a sum of doubles depends on the order.
+A plain set is a valid input, with a score of 1 for each member. Scores are summed in order of input size, as in Redis,
+because floating-point addition depends on the order.
 """
 
 from __future__ import annotations
@@ -41,14 +41,14 @@ def _sum(first: float, second: float) -> float:
 
 _AGGREGATES: dict[bytes, Aggregate] = {
     b"sum": _sum,
-    # Of 0 and -0 the first one stays, as in Redis; Python's min and max keep to that too.
+    # Given 0 and -0, min and max return the first, as Redis does.
     b"min": min,
     b"max": max,
 }
 
 
 class _Input:
-    """One input: its members' scores, times its weight."""
+    """An input set or sorted set, with its weight."""
 
     def __init__(self, value: Set | SortedSet | None) -> None:
         self._value = value
@@ -81,7 +81,7 @@ class _Input:
 
 @dataclass(slots=True)
 class _Inputs:
-    """What the arguments ask for."""
+    """The parsed inputs and options of a set operation."""
 
     inputs: list[_Input]
     aggregate: Aggregate = _sum
@@ -90,7 +90,7 @@ class _Inputs:
 
 
 def _parsed(context: Context, argv: list[bytes], position: int, options: frozenset[bytes]) -> _Inputs:
-    """The inputs, whose number is `argv[position]`, and what follows them of `options`. Raises CommandError."""
+    """Parse numkeys at `argv[position]`, the keys, and any of the allowed `options`. Raises CommandError."""
     numkeys = parse.integer(argv[position])
     if numkeys < 1:
         name = argv[0].decode("latin-1").lower()
@@ -190,7 +190,7 @@ _store = partial(
 
 
 @_get(
-    "ZUNION", -3, since="6.2.0", complexity=_UNION, summary="Get the members that any of the sorted sets has",
+    "ZUNION", -3, since="6.2.0", complexity=_UNION, summary="Get the union of sorted sets",
     syntax="numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX)] [WITHSCORES]",
 )  # fmt: skip
 def zunion(context: Context, argv: list[bytes]) -> Any:
@@ -199,7 +199,7 @@ def zunion(context: Context, argv: list[bytes]) -> Any:
 
 
 @_store(
-    "ZUNIONSTORE", since="2.0.0", complexity=_UNION, summary="Store the members that any of the sorted sets has",
+    "ZUNIONSTORE", since="2.0.0", complexity=_UNION, summary="Store the union of sorted sets",
     syntax="destination numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX)]",
     events="z zunionstore|del", traits="walks_values",
 )  # fmt: skip
@@ -208,7 +208,7 @@ def zunionstore(context: Context, argv: list[bytes]) -> Any:
 
 
 @_get(
-    "ZINTER", -3, since="6.2.0", complexity=_INTERSECTION, summary="Get the members that all sorted sets have",
+    "ZINTER", -3, since="6.2.0", complexity=_INTERSECTION, summary="Get the intersection of sorted sets",
     syntax="numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX)] [WITHSCORES]",
 )  # fmt: skip
 def zinter(context: Context, argv: list[bytes]) -> Any:
@@ -217,7 +217,7 @@ def zinter(context: Context, argv: list[bytes]) -> Any:
 
 
 @_store(
-    "ZINTERSTORE", since="2.0.0", complexity=_INTERSECTION, summary="Store the members that all sorted sets have",
+    "ZINTERSTORE", since="2.0.0", complexity=_INTERSECTION, summary="Store the intersection of sorted sets",
     syntax="destination numkeys key... [WEIGHTS weight...] aggregate=[AGGREGATE (SUM|MIN|MAX)]",
     events="z zinterstore|del", traits="walks_values",
 )  # fmt: skip
@@ -226,7 +226,7 @@ def zinterstore(context: Context, argv: list[bytes]) -> Any:
 
 
 @_get(
-    "ZINTERCARD", -3, since="7.0.0", complexity=_INTERSECTION, summary="Count the members that all sorted sets have",
+    "ZINTERCARD", -3, since="7.0.0", complexity=_INTERSECTION, summary="Get the size of a sorted set intersection",
     syntax="numkeys key... [LIMIT limit]",
 )  # fmt: skip
 def zintercard(context: Context, argv: list[bytes]) -> Any:
@@ -238,7 +238,7 @@ def zintercard(context: Context, argv: list[bytes]) -> Any:
 
 @_get(
     "ZDIFF", -3, since="6.2.0", complexity=_DIFFERENCE,
-    summary="Get the members of the first sorted set that no other has", syntax="numkeys key... [WITHSCORES]",
+    summary="Get the first sorted set minus the others", syntax="numkeys key... [WITHSCORES]",
 )  # fmt: skip
 def zdiff(context: Context, argv: list[bytes]) -> Any:
     asked = _parsed(context, argv, 1, _WITH_SCORES)
@@ -247,7 +247,7 @@ def zdiff(context: Context, argv: list[bytes]) -> Any:
 
 @_store(
     "ZDIFFSTORE", since="6.2.0", complexity=_DIFFERENCE,
-    summary="Store the members of the first sorted set that no other has", syntax="destination numkeys key...",
+    summary="Store the first sorted set minus the others", syntax="destination numkeys key...",
     events="z zdiffstore|del", traits="walks_values",
 )  # fmt: skip
 def zdiffstore(context: Context, argv: list[bytes]) -> Any:

@@ -1,7 +1,4 @@
-"""Popping from sorted sets: from one, and from the first of several that has members.
-
-`pop` and `pop_first` are also what the blocking forms do once they have waited.
-"""
+"""ZPOPMIN, ZPOPMAX and ZMPOP. The blocking variants reuse `pop` and `pop_first`."""
 
 from __future__ import annotations
 
@@ -28,8 +25,7 @@ Popped = list[tuple[bytes, float]]
 
 
 def pop(context: Context, key: bytes, count: int, *, highest: bool) -> Popped:
-    """Take up to `count` members with the lowest scores, or the highest, out of a sorted set: none where there is no
-    key. Raises WRONGTYPE."""
+    """Pop up to `count` members with the lowest or highest scores. A missing key yields none. Raises WRONGTYPE."""
     held = context.collection(key, SortedSet)
     if held is None or count <= 0:
         return []
@@ -51,8 +47,8 @@ def pop(context: Context, key: bytes, count: int, *, highest: bool) -> Popped:
 
 
 def pop_first(context: Context, keys: list[bytes], count: int, *, highest: bool) -> tuple[bytes, Popped] | None:
-    """Pop from the first of `keys` that is there: its name and what was popped. Raises WRONGTYPE, unless a key before
-    was there."""
+    """Pop from the first existing key and return (key, popped), or None. Raises WRONGTYPE if that key is not a sorted
+    set."""
     for key in keys:
         if popped := pop(context, key, count, highest=highest):
             return key, popped
@@ -88,7 +84,7 @@ _pop = partial(
 
 @_pop(
     "ZPOPMIN",
-    summary="Take the members with the lowest scores out of a sorted set",
+    summary="Pop the lowest-scored members of a sorted set",
     syntax="key [count]",
     traits="needs_keys",
     events="z zpopmin",
@@ -99,7 +95,7 @@ def zpopmin(context: Context, argv: list[bytes]) -> Any:
 
 @_pop(
     "ZPOPMAX",
-    summary="Take the members with the highest scores out of a sorted set",
+    summary="Pop the highest-scored members of a sorted set",
     syntax="key [count]",
     traits="needs_keys",
     events="z zpopmax",
@@ -127,7 +123,7 @@ def pop_events(call: Call) -> None:
 
 @command(
     "ZMPOP", -4, "write movablekeys", group="sorted-set", since="7.0.0", complexity=_PER_MEMBER,
-    summary="Take members out of the first sorted set that has some", find_keys=numkeys_at(1),
+    summary="Pop members from the first non-empty sorted set", find_keys=numkeys_at(1),
     access="RW access delete", acl="sortedset", syntax="numkeys key... where=(MIN|MAX) [COUNT count]",
     events=pop_events,
 )  # fmt: skip

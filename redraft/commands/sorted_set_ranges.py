@@ -1,4 +1,4 @@
-"""Ranges of sorted sets: by rank, by score, by member; to get, count, store and remove them (Redis: t_zset.c)."""
+"""Sorted set range commands: read, count, store and remove by rank, score or lexicographic order (Redis: t_zset.c)."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ _SPACES = re.compile(rb"[ \t\n\v\f\r]+")
 
 
 def score_bound(data: bytes) -> ScoreBound:
-    """A bound such as `1.5`, `(1.5` or `-inf`. It is what C's `strtod` takes, unlike a score: spaces may stand before
-    it, nothing at all is 0, it ends at a zero byte, and what is too large is infinite."""
+    """Parse a score bound such as `1.5`, `(1.5` or `-inf`. Unlike a score, it follows C's `strtod`: leading whitespace
+    is allowed, empty input is 0, a NUL ends it, and overflow gives infinity."""
     exclusive = data[:1] == b"("
     text = data[exclusive:].split(b"\0", 1)[0]
     spaces = _SPACES.match(text)
@@ -44,7 +44,7 @@ def score_bound(data: bytes) -> ScoreBound:
 
 
 def lex_bound(data: bytes) -> LexBound:
-    """A bound such as `[a`, `(a`, `-` or `+`."""
+    """Parse a lexicographic bound such as `[a`, `(a`, `-` or `+`."""
     sign = data[:1]
     if sign in (b"[", b"("):
         return LexBound(0, data[1:], sign == b"(")
@@ -86,7 +86,7 @@ _Range = type[_RankRange] | type[_ScoreRange] | type[_LexRange]
 
 
 def _limited(span: range, offset: int, count: int, backwards: bool) -> range:
-    """The part of a span that LIMIT leaves; a negative count is no limit."""
+    """Apply LIMIT to a span. A negative count means no limit."""
     if not 0 <= offset < len(span):
         return NOTHING
     taken = len(span) - offset if count < 0 else min(count, len(span) - offset)
@@ -98,8 +98,7 @@ def _limited(span: range, offset: int, count: int, backwards: bool) -> range:
 
 
 class _Query:
-    """What ZRANGE and its relatives ask for: of the key at `argv[position]`, the range in the two words after it, and
-    what the options say that follow."""
+    """A parsed query of the ZRANGE family: the key at `argv[position]`, two bounds, and options."""
 
     def __init__(
         self,
@@ -110,7 +109,7 @@ class _Query:
         *,
         scores_allowed: bool = True,
     ) -> None:
-        """`by` and `backwards` are given by commands that have them in their names. Raises CommandError."""
+        """`by` and `backwards` are passed if the command name implies them. Raises CommandError."""
         self.key = argv[position]
         self.with_scores = False
         offset, count = 0, -1
@@ -142,17 +141,17 @@ class _Query:
         self._range = by(argv[position + 1], argv[position + 2], self._backwards)
 
     def pairs(self, context: Context) -> Iterable[Pair]:
-        """The pairs that are asked for. Raises WRONGTYPE."""
+        """The matching (score, member) pairs. Raises WRONGTYPE."""
         held = context.collection(self.key, SortedSet)
         return () if held is None else held.walk(self._span(held), self._backwards)
 
     def members(self, context: Context) -> list[bytes]:
-        """Their members. Raises WRONGTYPE."""
+        """The matching members. Raises WRONGTYPE."""
         held = context.collection(self.key, SortedSet)
         return [] if held is None else held.members_in(self._span(held), self._backwards)
 
     def count(self, context: Context) -> int:
-        """Their number. Raises WRONGTYPE."""
+        """The number of matching members. Raises WRONGTYPE."""
         held = context.collection(self.key, SortedSet)
         return 0 if held is None else len(self._span(held))
 
@@ -167,7 +166,7 @@ def _answer(context: Context, query: _Query) -> Any:
 
 
 @_get(
-    "ZRANGE", -4, since="1.2.0", summary="Get the members in a range of ranks, scores or members",
+    "ZRANGE", -4, since="1.2.0", summary="Get the members in a rank, score or lexicographic range",
     syntax="key start:string stop:string sortby=[BYSCORE|BYLEX]^6.2.0 [REV]^6.2.0 [LIMIT {offset count}]^6.2.0 "
     "[WITHSCORES]",
 )  # fmt: skip
@@ -202,7 +201,7 @@ def zrevrangebyscore(context: Context, argv: list[bytes]) -> Any:
 
 
 @_get(
-    "ZRANGEBYLEX", -4, since="2.8.9", summary="Get the members in a range of members, where all scores are equal",
+    "ZRANGEBYLEX", -4, since="2.8.9", summary="Get the members in a lexicographic range (scores must be equal)",
     syntax="key min max [LIMIT {offset count}]", deprecated="6.2.0 `ZRANGE` with the `BYLEX` argument",
 )  # fmt: skip
 def zrangebylex(context: Context, argv: list[bytes]) -> Any:
@@ -210,7 +209,7 @@ def zrangebylex(context: Context, argv: list[bytes]) -> Any:
 
 
 @_get(
-    "ZREVRANGEBYLEX", -4, since="2.8.9", summary="Get the members in a range of members, from the last down",
+    "ZREVRANGEBYLEX", -4, since="2.8.9", summary="Get the members in a lexicographic range, in reverse order",
     syntax="key max min [LIMIT {offset count}]", deprecated="6.2.0 `ZRANGE` with the `REV` and `BYLEX` arguments",
 )  # fmt: skip
 def zrevrangebylex(context: Context, argv: list[bytes]) -> Any:
@@ -234,7 +233,7 @@ def count_stored(context: Context, argv: list[bytes]) -> int:
 
 
 def store(context: Context, key: bytes, pairs: list[Pair]) -> int:
-    """Make a key the sorted set of these pairs, or delete it where there are none; how many they are."""
+    """Store pairs as a sorted set, or delete the key if there are none. Returns the count."""
     context.delete(key)
     if pairs:
         context.db.put(key, SortedSet(pairs, context.keyspace.thresholds))
@@ -256,7 +255,7 @@ def zcount(context: Context, argv: list[bytes]) -> Any:
 
 @_zset(
     "ZLEXCOUNT", 4, "readonly fast", since="2.8.9", complexity=_COUNT, access="RO access",
-    summary="Count the members in a range of members, where all scores are equal", syntax="key min max",
+    summary="Count the members in a lexicographic range (scores must be equal)", syntax="key min max",
 )  # fmt: skip
 def zlexcount(context: Context, argv: list[bytes]) -> Any:
     wanted = _LexRange(argv[2], argv[3])
@@ -287,7 +286,7 @@ def zremrangebyscore(context: Context, argv: list[bytes]) -> Any:
 
 @_remove(
     "ZREMRANGEBYLEX", since="2.8.9", syntax="key min max",
-    summary="Remove the members in a range of members, where all scores are equal", events="z zremrangebylex",
+    summary="Remove the members in a lexicographic range (scores must be equal)", events="z zremrangebylex",
 )  # fmt: skip
 def zremrangebylex(context: Context, argv: list[bytes]) -> Any:
     return _remove_range(context, argv[1], _LexRange(argv[2], argv[3]))

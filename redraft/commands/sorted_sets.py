@@ -1,6 +1,6 @@
-"""Sorted sets, member by member: adding, removing, scores, ranks, scanning (Redis: t_zset.c).
+"""Basic sorted set commands: adding, removing, scores, ranks and scanning (Redis: t_zset.c).
 
-Ranges stand in `sorted_set_ranges`, several sets at once in `sorted_set_algebra`, popping in `sorted_set_pops`.
+See also `sorted_set_ranges`, `sorted_set_algebra` and `sorted_set_pops`.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def zadd(context: Context, argv: list[bytes]) -> Any:
 
 
 def _put(context: Context, key: bytes, score: float, member: bytes) -> int:
-    """Set a member's score; whether it is new."""
+    """Set a member's score. Returns 1 if the member is new, otherwise 0."""
     held = context.collection(key, SortedSet)
     if held is not None and held.maybe_score(member) == score:
         return 0
@@ -78,7 +78,7 @@ def _put(context: Context, key: bytes, score: float, member: bytes) -> int:
 
 
 def _put_all(context: Context, key: bytes, pairs: list[tuple[float, bytes]]) -> int:
-    """Set the scores of members; how many are new."""
+    """Set several scores and return the number of new members."""
     held = context.collection(key, SortedSet)
     if held is not None and all(held.maybe_score(member) == score for score, member in pairs):
         return 0
@@ -200,7 +200,7 @@ _rank = partial(_zset, complexity="O(log(N)) where N is the number of members.",
 
 
 @_rank(
-    "ZRANK", 3, "readonly fast", since="2.0.0", summary="Get a member's place, the lowest score's being 0",
+    "ZRANK", 3, "readonly fast", since="2.0.0", summary="Get a member's zero-based rank by ascending score",
     syntax="key member",
 )  # fmt: skip
 def zrank(context: Context, argv: list[bytes]) -> Any:
@@ -209,7 +209,7 @@ def zrank(context: Context, argv: list[bytes]) -> Any:
 
 
 @_rank(
-    "ZREVRANK", 3, "readonly fast", since="2.0.0", summary="Get a member's place, the highest score's being 0",
+    "ZREVRANK", 3, "readonly fast", since="2.0.0", summary="Get a member's zero-based rank by descending score",
     syntax="key member",
 )  # fmt: skip
 def zrevrank(context: Context, argv: list[bytes]) -> Any:
@@ -247,8 +247,8 @@ def zrandmember(context: Context, argv: list[bytes]) -> Any:
 
 
 @_zset(
-    "ZSCAN", -3, "readonly", since="2.8.0", summary="Walk through the members of a sorted set, a few at each call",
-    complexity="O(COUNT) for each call, O(N) for the whole walk.", access="RO access", tips=_RANDOM,
+    "ZSCAN", -3, "readonly", since="2.8.0", summary="Iterate over a sorted set with a cursor",
+    complexity="O(COUNT) per call, O(N) for a full scan.", access="RO access", tips=_RANDOM,
     syntax="key cursor [MATCH pattern] [COUNT count]", traits="always_answers",
 )  # fmt: skip
 def zscan(context: Context, argv: list[bytes]) -> Any:

@@ -1,4 +1,4 @@
-"""Arguments that stream commands share: ids, intervals, trimming, and what XREAD and XREADGROUP ask for."""
+"""Argument parsing for stream commands: ids, ranges, trimming, and the options of XREAD and XREADGROUP."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ LEAST_TRIM_LIMIT, MOST_TRIM_LIMIT = 10_000, 1_000_000
 """A trim with `~` and no LIMIT deletes at most as many entries as `TRIMMED_NODES` nodes hold, and never more than
 `MOST_TRIM_LIMIT`. Where nodes have no limit of entries, it deletes at most `LEAST_TRIM_LIMIT`."""
 BLOCKED_COUNT = 1000
-"""Entries at most for a reader that had to wait and gave no count."""
+"""The default COUNT for a read that was blocked."""
 
 INVALID_ID = "ERR Invalid stream ID specified as stream command argument"
 _ID_CHARACTERS = 127
@@ -41,7 +41,7 @@ def _unsigned(word: bytes) -> int:
 
 
 def strict_id(word: bytes, missing_sequence: int = 0) -> int:
-    """An id: `ms` or `ms-seq`."""
+    """Parse an id of the form `ms` or `ms-seq`."""
     if len(word) > _ID_CHARACTERS:
         raise CommandError(INVALID_ID)
     milliseconds, dash, sequence = word.partition(b"-")
@@ -49,14 +49,14 @@ def strict_id(word: bytes, missing_sequence: int = 0) -> int:
 
 
 def any_id(word: bytes, missing_sequence: int = 0) -> int:
-    """An id, or `-` and `+` for the lowest and the highest."""
+    """Parse an id, also accepting `-` and `+` for the minimum and maximum."""
     if word == b"-":
         return 0
     return MAX_ID if word == b"+" else strict_id(word, missing_sequence)
 
 
 def interval(first: bytes, last: bytes) -> tuple[int, int]:
-    """The lowest and the highest id of an interval; `(` before an end excludes it."""
+    """Parse an id range into inclusive bounds. A `(` prefix makes a bound exclusive."""
     if len(first) > 1 and first[:1] == b"(":
         start = strict_id(first[1:]) + 1
         if start > MAX_ID:
@@ -84,17 +84,17 @@ class Trim(NamedTuple):
     limit: int
 
     def apply(self, stream: Stream) -> int:
-        """Trim; how many entries are gone."""
+        """Trim the stream and return the number of entries deleted."""
         return stream.trim(self.max_length, self.min_id, whole_nodes=self.whole_nodes, limit=self.limit)
 
 
 class NewId(NamedTuple):
-    """What XADD says about the id of its entry."""
+    """The id argument of XADD."""
 
     milliseconds: int | None
-    """None: the present time."""
+    """None means the current time."""
     sequence: int | None
-    """None: the next one that is free."""
+    """None means the next free sequence number."""
 
     def after(self, last_id: int, now_ms: int) -> int:
         """The id of the new entry. If no id above `last_id` fits the request, the result is not above `last_id`."""
@@ -108,7 +108,7 @@ class NewId(NamedTuple):
 
 
 class Addition(NamedTuple):
-    """The options of XADD, or of XTRIM, and where they end."""
+    """The parsed options of XADD or XTRIM, and the argument index at which they end."""
 
     trim: Trim | None
     new_id: NewId
@@ -178,23 +178,23 @@ def _new_id(word: bytes) -> NewId:
 
 
 class Reading(NamedTuple):
-    """What an XREAD or an XREADGROUP asks for."""
+    """The parsed arguments of XREAD or XREADGROUP."""
 
     keys: list[bytes]
     after: list[int]
-    """For each key: entries with higher ids, or `NEW`."""
+    """For each key, the id after which to read, or `NEW`."""
     most: int
-    """Entries of each stream; 0: all."""
+    """The maximum number of entries per stream; 0 means unlimited."""
     block_ms: int | None
     group: bytes | None
     consumer: bytes
     no_acknowledgement: bool
     argv: list[bytes]
-    """The same command with definite ids, to be tried again."""
+    """The command with `$` resolved to concrete ids, for retrying after it blocks."""
 
 
 def reading(context: Context, argv: list[bytes], *, in_group: bool) -> Reading:
-    """Parse XREAD or XREADGROUP, and look up what `$` is. Raises CommandError in Redis's order."""
+    """Parse XREAD or XREADGROUP and resolve `$`. Errors are checked in the same order as in Redis."""
     count = 0
     block_ms: int | None = None
     group: bytes | None = None
@@ -260,7 +260,7 @@ def _read_after(context: Context, key: bytes, word: bytes, group: bytes | None) 
             raise CommandError(_ONLY_GROUPS)
         return NEW
     after = strict_id(word)
-    # Redis marks `>` by the highest id that there is, so that asks for new entries too.
+    # Redis represents `>` as the maximum id, so that id also requests new entries.
     return NEW if group is not None and after == MAX_ID else after
 
 

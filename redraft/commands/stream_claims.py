@@ -1,4 +1,4 @@
-"""What consumers of a stream have not acknowledged (Redis: t_stream.c): XPENDING, XCLAIM and XAUTOCLAIM."""
+"""Commands for a consumer group's pending entries: XPENDING, XCLAIM and XAUTOCLAIM (Redis: t_stream.c)."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _of_one = partial(command, group="stream", acl="stream", keys=(1, 1, 1), since="
 @_of_one(
     "XPENDING", -3, "readonly", access="RO access", tips=_RANDOM,
     complexity="O(N) where N is the number of entries shown.",
-    summary="Show the pending entries of a group, all in all or one by one",
+    summary="Summarize or list the pending entries of a consumer group",
     syntax="key group filters=[[IDLE min-idle-time:integer]^6.2.0 start:string end:string count [consumer]]",
     traits="always_answers",
 )  # fmt: skip
@@ -81,7 +81,7 @@ def _min_idle_ms(word: bytes, name: str) -> int:
 
 @_of_one(
     "XCLAIM", -6, "write fast", access="RW update", tips=_RANDOM, complexity=_PER_ENTRY,
-    summary="Make pending entries those of another consumer",
+    summary="Transfer pending entries to another consumer",
     syntax="key group consumer min-idle-time id... [IDLE ms] [TIME unix-time-milliseconds] [RETRYCOUNT count] "
     "[FORCE] [JUSTID] [LASTID id]", traits="misses",
 )  # fmt: skip
@@ -148,10 +148,10 @@ def xclaim(context: Context, argv: list[bytes]) -> Any:
 
 @_of_one(
     "XAUTOCLAIM", -6, "write fast", since="6.2.0", access="RW delete", tips=_RANDOM,
-    complexity="O(1) for each entry that is looked at.",
-    summary="Make pending entries that nobody has worked on for long those of another consumer",
+    complexity="O(1) for each entry examined.",
+    summary="Find idle pending entries and transfer them to another consumer",
     syntax="key group consumer min-idle-time start:string [COUNT count] [JUSTID]",
-    history="7.0.0 Tells which entries were deleted", traits="misses",
+    history="7.0.0 Also returns the ids of deleted entries", traits="misses",
 )  # fmt: skip
 def xautoclaim(context: Context, argv: list[bytes]) -> Any:
     min_idle_ms = _min_idle_ms(argv[4], "XAUTOCLAIM")

@@ -1,4 +1,4 @@
-"""Consumer groups of streams (Redis: t_stream.c). What a group holds is `values.stream_groups.Group`."""
+"""Consumer group commands (Redis: t_stream.c). A group's state is a `values.stream_groups.Group`."""
 
 from __future__ import annotations
 
@@ -42,8 +42,8 @@ _xgroup = partial(_stream, keys=(2, 2, 1), since="5.0.0")
 
 
 def changed_group(context: Context, key: bytes, name: bytes, *, changes: int = 1) -> tuple[Stream, Group]:
-    """A stream that exists, and its group, for the caller to change. As in Redis, WATCH does not see that change;
-    `changes` is added to the database's count of changes."""
+    """Get an existing stream and group for modification. As in Redis, watchers are not signaled. `changes` is added to
+    the database's change counter."""
     stream = context.mutable(key, Stream, told=False)
     assert stream is not None
     context.db.changes += changes
@@ -58,11 +58,11 @@ def see_consumer(context: Context, key: bytes, group: Group, consumer: bytes) ->
 
 # XGROUP.
 
-container("XGROUP", -2, group="stream", since="5.0.0", summary="Commands about consumer groups", help_acl="stream")
+container("XGROUP", -2, group="stream", since="5.0.0", summary="Manage consumer groups", help_acl="stream")
 
 
 def _group_options(argv: list[bytes]) -> tuple[bool, int | None]:
-    """MKSTREAM and ENTRIESREAD of CREATE and SETID."""
+    """Parse the MKSTREAM and ENTRIESREAD options of XGROUP CREATE and SETID."""
     make, entries_read = False, None
     creates = argv[1].lower() == b"create"
     at = 5
@@ -178,7 +178,7 @@ def xgroup_delconsumer(context: Context, argv: list[bytes]) -> Any:
 @_stream(
     "XREADGROUP", -7, "write blocking movablekeys", since="5.0.0", find_keys=StreamsFinder(4), access="RO access",
     complexity="O(M*log(N)) where M is the number of entries returned and N that of pending entries.",
-    summary="Get entries that no other consumer of the group has got, or wait for some; or one's own pending ones",
+    summary="Read a group's undelivered entries, optionally blocking, or reread a consumer's pending entries",
     syntax="GROUP {group consumer} [COUNT count] [BLOCK milliseconds] [NOACK] streams=STREAMS {key... id...}",
     traits="blocks_by_option",
 )  # fmt: skip

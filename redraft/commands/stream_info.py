@@ -1,4 +1,4 @@
-"""XINFO: what a stream, its groups and their consumers are like (Redis: t_stream.c)."""
+"""XINFO: introspection of streams, consumer groups and consumers (Redis: t_stream.c)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from redraft.values.stream_node import MAX_ID, show_id
 
 FULL_COUNT = 10
 
-container("XINFO", -2, group="stream", since="5.0.0", summary="Commands that tell about streams", help_acl="stream")
+container("XINFO", -2, group="stream", since="5.0.0", summary="Inspect streams", help_acl="stream")
 
 _xinfo = partial(
     command, group="stream", acl="stream", flags="readonly", keys=(2, 2, 1), since="5.0.0", access="RO access"
@@ -33,9 +33,9 @@ def _stream(context: Context, key: bytes) -> Stream:
 
 
 @_xinfo(
-    "XINFO STREAM", -3, summary="Tell about a stream; with FULL, about everything in it",
+    "XINFO STREAM", -3, summary="Describe a stream; FULL includes its entries, groups and consumers",
     syntax="key full=[FULL {[COUNT count]}]",
-    history="6.0.0 Added `FULL`; 7.0.0 Tells `max-deleted-entry-id`, `entries-added`, `recorded-first-entry-id`, "
+    history="6.0.0 Added `FULL`; 7.0.0 Added `max-deleted-entry-id`, `entries-added`, `recorded-first-entry-id`, "
     "`entries-read` and `lag`", traits="always_answers",
 )  # fmt: skip
 def xinfo_stream(context: Context, argv: list[bytes]) -> Any:
@@ -68,7 +68,7 @@ def xinfo_stream(context: Context, argv: list[bytes]) -> Any:
 
 
 def _lag(stream: Stream, group: Group) -> int | None:
-    """How many entries a group has not read; None when it cannot be told."""
+    """The number of entries that a group has not read, or None if it cannot be determined."""
     if not stream.entries_added:
         return 0
     read = group.entries_read
@@ -101,8 +101,8 @@ def _group_in_full(stream: Stream, name: bytes, group: Group, count: int) -> Map
 
 
 @_xinfo(
-    "XINFO GROUPS", 3, summary="Tell about the groups of a stream", syntax="key",
-    history="7.0.0 Tells `entries-read` and `lag`", traits="always_answers",
+    "XINFO GROUPS", 3, summary="Describe a stream's consumer groups", syntax="key",
+    history="7.0.0 Added `entries-read` and `lag`", traits="always_answers",
 )  # fmt: skip
 def xinfo_groups(context: Context, argv: list[bytes]) -> Any:
     stream = _stream(context, argv[2])
@@ -119,7 +119,7 @@ def xinfo_groups(context: Context, argv: list[bytes]) -> Any:
 
 
 @_xinfo(
-    "XINFO CONSUMERS", 4, summary="Tell about the consumers of a group", tips=("nondeterministic_output",),
+    "XINFO CONSUMERS", 4, summary="Describe the consumers of a group", tips=("nondeterministic_output",),
     syntax="key groupname", traits="always_answers",
 )  # fmt: skip
 def xinfo_consumers(context: Context, argv: list[bytes]) -> Any:

@@ -1,4 +1,4 @@
-"""Streams without their groups (Redis: t_stream.c). The value is `values.stream.Stream`."""
+"""Stream commands that do not involve consumer groups (Redis: t_stream.c). See `values.stream.Stream`."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ _of_one = partial(_stream, keys=(1, 1, 1))
 
 
 def shown(entry: Entry) -> list[Any]:
-    """An entry as replies have it."""
+    """Format an entry as a reply."""
     return [show_id(entry[0]), list(entry[1])]
 
 
 def shown_all(entries: Iterable[Entry], count: int) -> list[Any]:
-    """Entries as replies have them; `count` at most, 0 for all."""
+    """Format up to `count` entries as a reply; 0 means all."""
     return [shown(entry) for entry in (islice(entries, count) if count else entries)]
 
 
@@ -116,7 +116,7 @@ def xtrim(context: Context, argv: list[bytes]) -> Any:
 
 @_of_one(
     "XSETID", -3, "write denyoom fast", since="5.0.0", access="RW update",
-    summary="Set the last id of a stream, and what it remembers",
+    summary="Set a stream's last id, entry counter and highest deleted id",
     syntax="key last-id [ENTRIESADDED entries_added]^7.0.0 [MAXDELETEDID max_deleted_entry_id]^7.0.0",
     events=of_touched("t xsetid"),
 )  # fmt: skip
@@ -180,7 +180,7 @@ def _range(context: Context, argv: list[bytes], first: bytes, last: bytes, *, ba
 
 @_of_one(
     "XRANGE", -4, "readonly", since="5.0.0", access="RO access", complexity=_RANGE,
-    summary="Get the entries of a stream with ids in an interval", syntax="key start:string end:string [COUNT count]",
+    summary="Get the stream entries in an id range", syntax="key start:string end:string [COUNT count]",
     history="6.2.0 A bound may be exclusive",
 )  # fmt: skip
 def xrange_(context: Context, argv: list[bytes]) -> Any:
@@ -189,7 +189,7 @@ def xrange_(context: Context, argv: list[bytes]) -> Any:
 
 @_of_one(
     "XREVRANGE", -4, "readonly", since="5.0.0", access="RO access", complexity=_RANGE,
-    summary="Get the entries of a stream with ids in an interval, the last one first",
+    summary="Get the stream entries in an id range, newest first",
     syntax="key end:string start:string [COUNT count]", history="6.2.0 A bound may be exclusive",
 )  # fmt: skip
 def xrevrange(context: Context, argv: list[bytes]) -> Any:
@@ -198,7 +198,7 @@ def xrevrange(context: Context, argv: list[bytes]) -> Any:
 
 @_stream(
     "XREAD", -4, "readonly blocking movablekeys", since="5.0.0", find_keys=StreamsFinder(1), access="RO access",
-    complexity=_RANGE, summary="Get entries of several streams with ids above those given, or wait for some",
+    complexity=_RANGE, summary="Read the entries after the given ids from streams, optionally blocking",
     syntax="[COUNT count] [BLOCK milliseconds] streams=STREAMS {key... id...}",
     traits="blocks_by_option",
 )  # fmt: skip

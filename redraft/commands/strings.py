@@ -20,8 +20,8 @@ from redraft.resp.reply import OK
 from redraft.values.value import StringValue
 
 MAX_STRING_BYTES = 512 * 1024 * 1024
-"""The longest string. A constant, not `proto-max-bulk-len`: what the log's commands do must not depend on the
-configuration of the moment, or a replay could end differently."""
+"""The maximum string length. It is a constant instead of `proto-max-bulk-len`, because replaying the log must give the
+same result under any configuration."""
 
 
 _PLAIN = frozenset({bytes, type(None)})
@@ -35,7 +35,7 @@ def _immutable(value: StringValue | None) -> bytes | None:
 
 
 def get_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
-    """GETs in a row, unless one finds something else than a string that never changed in place."""
+    """Fast path for a run of GETs whose keys are all missing or hold `bytes`."""
     values = context.db.get_all([argv[1] for argv in argvs], context.now_ms)
     return values if _PLAIN.issuperset(map(type, values)) else None
 
@@ -59,7 +59,7 @@ def _set_events(call: Call) -> None:
 
 
 def set_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
-    """SETs in a row, unless one has options."""
+    """Fast path for a run of SETs without options."""
     for argv in argvs:
         if len(argv) != 3:
             return None
@@ -72,7 +72,7 @@ def set_run(context: Context, argvs: list[list[bytes]]) -> list[Any] | None:
     keys=(1, 1, 1), access="RW access update variable_flags: it is read with `GET`", acl="string", run=set_run,
     joined=Joined(b"SET", b"MSET", 3), blind_argc=3,
     syntax="key value condition=[NX|XX]^2.6.12 [GET]^6.2.0 expiration=[EX seconds^2.6.12|PX milliseconds^2.6.12|EXAT "
-    "unix-time-seconds^6.2.0|PXAT unix-time-milliseconds^6.2.0|KEEPTTL^6.0.0]", history="7.0.0 `GET` goes with `NX`",
+    "unix-time-seconds^6.2.0|PXAT unix-time-milliseconds^6.2.0|KEEPTTL^6.0.0]", history="7.0.0 Allows `GET` with `NX`",
     events=_set_events, traits="misses",
 )  # fmt: skip
 def set_(context: Context, argv: list[bytes]) -> Any:
@@ -134,7 +134,7 @@ def _set_with_ttl(context: Context, argv: list[bytes], unit_ms: int) -> Any:
 
 
 @command(
-    "GETSET", 3, "write denyoom fast", group="string", since="1.0.0", summary="Set a key and answer what it was",
+    "GETSET", 3, "write denyoom fast", group="string", since="1.0.0", summary="Set a key and return its old value",
     keys=(1, 1, 1), access="RW access update", acl="string", syntax="key value",
     deprecated="6.2.0 `SET` with the `!GET` argument", events="$ set", traits="misses",
 )  # fmt: skip
@@ -195,7 +195,7 @@ def mget(context: Context, argv: list[bytes]) -> Any:
 
 
 def _mset_events(call: Call) -> None:
-    """A key that is set twice has its event twice."""
+    """Emit one event per key argument, including duplicates."""
     for key in call.argv[1::2] if call.changed else ():
         call.tell("$ set", key)
 
@@ -231,7 +231,7 @@ def msetnx(context: Context, argv: list[bytes]) -> Any:
 
 @command(
     "APPEND", 3, "write denyoom fast", group="string", since="2.0.0", summary="Add to the end of a key's string",
-    complexity="O(1). The amortized time is O(1): the string is extended in place.",
+    complexity="Amortized O(1): the string is extended in place.",
     keys=(1, 1, 1), access="RW insert", acl="string", syntax="key value", events="$ append",
 )  # fmt: skip
 def append(context: Context, argv: list[bytes]) -> Any:
@@ -310,7 +310,7 @@ def _check_length(size: int) -> None:
 
 
 def own_buffer(context: Context, key: bytes, value: StringValue, *, told: bool = True) -> bytearray:
-    """The key's string, to be changed in place."""
+    """The key's string as a buffer for in-place modification."""
     if isinstance(value, bytearray):
         context.db.mutable(key, context.now_ms, told=told)
         return value

@@ -1,18 +1,20 @@
-"""A command's arguments, declared by a line as people write it and told as a tree (COMMAND DOCS).
+"""Parser for the notation that declares a command's arguments. It builds the tree that COMMAND DOCS reports.
 
     SET      key value [NX|XX] [GET] [EX seconds|PX milliseconds|KEEPTTL]
     GEOADD   key {longitude latitude member}...
 
-A word in capitals, or a sign, is a token; a token belongs to the word or group behind it, if one follows. `[…]` may be
-left out, `a|b` is one of several, `{…}` belongs together, and so does what stands together in `[…]`. `…` is written as
-three dots: behind an argument it is repeated, behind `[…]` with its token. An argument's type follows from its name
-(`count` is an integer), or is told: `start:string`.
+* An upper-case word or a symbol is a literal token. It attaches to the following argument or group, if any.
+* `[a b]` is an optional group, `{a b}` a required group, and `a|b` a choice.
+* `...` repeats the preceding argument. After `[…]` it repeats the token too.
+* An argument's type is inferred from its name (`count` is an integer) or given explicitly (`start:string`).
 
-The line may also have marks that HELP does not show: `name=` names a group (otherwise `longitude_latitude_member`),
-`^6.2.0` tells since when there is an argument, `!2.8.12` since when it is deprecated, `key@1` to which key
-specification a key belongs (otherwise each has the next).
+HELP omits these annotations:
 
-Left out: what redis-cli makes of the tree for people; and checking calls, which the handlers do.
+* `name=` names a group. The default joins the names of its parts (`longitude_latitude_member`).
+* `^6.2.0` is the version that added an argument, and `!2.8.12` the version that deprecated it.
+* `key@1` selects a key specification. By default each key uses the next one.
+
+The notation is only documentation. Handlers validate their own arguments.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ _SIGNS = frozenset(("*", "=", "~", "$", '""'))
 
 @dataclass(frozen=True, slots=True)
 class Argument:
-    """One argument or group of arguments, as COMMAND DOCS tells it."""
+    """An argument or group of arguments, as reported by COMMAND DOCS."""
 
     name: str
     kind: str
@@ -57,7 +59,7 @@ class Argument:
 
 @cache
 def parse(text: str) -> tuple[Argument, ...]:
-    """The arguments that a line declares. Raises ValueError where it cannot be read."""
+    """Parse a syntax declaration. Raises ValueError if it is malformed."""
     reader = _Reader(text)
     found = tuple(reader.row(""))
     if not reader.is_at_end:
@@ -66,14 +68,14 @@ def parse(text: str) -> tuple[Argument, ...]:
 
 
 def walk(arguments: Iterable[Argument]) -> Iterator[Argument]:
-    """Arguments, and behind each what it consists of."""
+    """Traverse an argument tree in pre-order."""
     for argument in arguments:
         yield argument
         yield from walk(argument.arguments)
 
 
 def words(argument: Argument) -> list[str]:
-    """What people call an argument by: its token, or those of its choices, or its name."""
+    """An argument's display names: its token, the names of its choices, or its own name."""
     if argument.token:
         return [argument.token]
     if argument.kind == "oneof":
@@ -82,7 +84,7 @@ def words(argument: Argument) -> list[str]:
 
 
 def usage(text: str) -> str:
-    """The arguments that a line declares as HELP shows them.
+    """Format a syntax declaration for HELP.
 
     >>> usage("key [NX|XX] [EX seconds] {field value}... (ON|OFF) [event...]")
     '<key> [NX|XX] [EX <seconds>] <field> <value> [<field> <value> ...] (ON|OFF) [<event> ...]'
@@ -105,18 +107,18 @@ def _usage(argument: Argument) -> str:
 
 
 class _Reader:
-    """Reads one line, word by word."""
+    """A recursive descent parser for one syntax declaration."""
 
     def __init__(self, text: str) -> None:
         self._text = text
         self._words = _WORD.findall(text)
         self._at = 0
         self._keys = 0
-        """How many key specifications the arguments read so far belong to."""
+        """The number of key specifications used so far."""
 
     @property
     def is_at_end(self) -> bool:
-        """Whether all was read."""
+        """Whether all input has been consumed."""
         return self._at == len(self._words)
 
     def _peek(self) -> str:
@@ -128,7 +130,7 @@ class _Reader:
         return word
 
     def row(self, end: str) -> Iterator[Argument]:
-        """Arguments until a closing bracket, a bar or the end."""
+        """Parse arguments up to a closing bracket, a `|` or the end of input."""
         while (word := self._peek()) not in (end, "|", ""):
             if word in (")", "]", "}", "..."):
                 raise ValueError(f"{self._text}: unexpected {word}")

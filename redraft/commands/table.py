@@ -20,13 +20,13 @@ MOST_REMEMBERED = 8
 
 
 class OwnName(bytes):
-    """The name of a command that a client has called by another (`CommandTable.rename`)."""
+    """Marks a command name that was already translated back from its alias (`CommandTable.rename`)."""
 
 
 class CommandTable:
-    """Commands by name. A node makes one of its own (`CommandTable(TABLE)`), so that counters are the node's.
+    """Commands by name. Each node has its own copy (`CommandTable(TABLE)`), so that statistics are per node.
 
-    Invariant: `by_name` has the commands whose level is not above `level`.
+    Invariant: `by_name` has only commands at or below the feature `level`.
     """
 
     def __init__(self, source: CommandTable | None = None) -> None:
@@ -34,12 +34,11 @@ class CommandTable:
         self.level = NEWEST
         """The feature level up to which commands may be called."""
         self.by_name: dict[bytes, Command] = {}
-        """Lower and upper case names."""
+        """The callable commands, by lower-case and by upper-case name."""
         self.names: set[bytes] = set()
         """The lower-case names of commands of all levels, as they were declared and as they were renamed."""
         self._calls: dict[tuple[bytes, int], Command] = {}
-        """What calls were found to be, by the name as it was sent and the number of arguments: the hot path looks here
-        first."""
+        """Lookup cache for the hot path, keyed by the name as sent and the argument count."""
         self._hidden: set[str] = set()
         """Commands that clients cannot call by their own names."""
         self._renamed: dict[bytes, bytes] = {}
@@ -71,7 +70,7 @@ class CommandTable:
                 self._allow(command)
 
     def rename(self, names: Iterable[tuple[str, str]]) -> None:
-        """Give commands other names, all in lower case; an empty name disables the command. Raises UserError."""
+        """Apply lower-case (old, new) renames. An empty new name disables the command. Raises UserError."""
         for name, other in names:
             declared = self._commands.get(name)
             if declared is None or name in self._hidden:
@@ -102,11 +101,11 @@ class CommandTable:
             self.by_name[command.name.upper().encode()] = command
 
     def maybe_get(self, name: bytes) -> Command | None:
-        """The command of that name in any case, or None."""
+        """Look up a command by case-insensitive name. Returns None if it is unknown."""
         return self.by_name.get(name) or self.by_name.get(name.lower())
 
     def maybe_called(self, argv: list[bytes]) -> Command | None:
-        """The command or sub-command that a client calls by `argv`, renamed or not, whatever its arity."""
+        """Resolve a call to its command or subcommand, following renames, without checking the arity."""
         name = argv[0]
         command = self.by_name.get(name) or self.by_name.get(name.lower())
         if command is None and (own := name if type(name) is OwnName else self._renamed.get(name.lower())):
@@ -116,8 +115,7 @@ class CommandTable:
         return command
 
     def lookup(self, argv: list[bytes]) -> Command:
-        """The command or sub-command that a client calls by `argv`, its arity checked. Raises CommandError in Redis's
-        words."""
+        """Resolve a client's call and check its arity. Raises CommandError with Redis's message."""
         if self._hidden:
             self._undo_renaming(argv)
         command = self.lookup_forwarded(argv)
@@ -126,13 +124,13 @@ class CommandTable:
         return command
 
     def lookup_forwarded(self, argv: list[bytes]) -> Command:
-        """As `lookup`, whatever the command's level: if another node has allowed the command, all nodes know it, though
-        this one may not have heard of the new level yet."""
+        """Like `lookup`, but ignores the feature level. If another node accepted the command, all nodes support it,
+        even if this one has not learned of the new level yet."""
         return self._look_up(argv, internal=False)
 
     def lookup_logged(self, argv: list[bytes]) -> Command:
-        """As `lookup_forwarded`, and it finds internal commands too. It also counts a call with the wrong number of
-        arguments; a client's is counted when it is answered, since it may be looked up more than once."""
+        """Like `lookup_forwarded`, but includes internal commands and counts arity errors. A client's arity errors are
+        counted at reply time instead, because its call may be looked up more than once."""
         return self._look_up(argv, internal=True)
 
     def _look_up(self, argv: list[bytes], *, internal: bool) -> Command:
@@ -152,7 +150,7 @@ class CommandTable:
 
     @staticmethod
     def maybe_no_subcommand(container: Command, argv: list[bytes], *, internal: bool = False) -> str | None:
-        """The error for a call whose second word names no sub-command of its container; None where it names one."""
+        """The error text if `argv[1]` is not a valid subcommand, otherwise None."""
         sub = container.subcommands.get(argv[1].lower())
         if sub is not None and sub.internal and not internal and FOR_CLIENTS not in sub.traits:
             sub = None
@@ -179,7 +177,7 @@ class CommandTable:
         return command if command.accepts(min(lengths)) and command.accepts(max(lengths)) else None
 
     def _find_call(self, call: tuple[bytes, int]) -> Command | None:
-        """The command of a name that takes so many arguments, if it is no container; remembered for the next time."""
+        """Resolve and cache a (name, argument count) pair. Returns None for containers and invalid calls."""
         name, argc = call
         command = self.by_name.get(name)
         if command is None or command.subcommands or not command.accepts(argc):
@@ -275,10 +273,10 @@ def container(
     tips: Iterable[str] = (),
     usages: dict[str, str] | None = None,
 ) -> None:
-    """Declare a command that holds sub-commands (CLIENT, CONFIG, OBJECT …), and its HELP.
+    """Declare a container command, such as CLIENT or CONFIG, and its HELP subcommand.
 
-    `handler` is for one that may also be called without a sub-command (COMMAND). `help_acl` is for a HELP of other
-    categories than its container. `usages` has the arguments of the sub-commands that HELP names, by default all.
+    `handler` serves calls without a subcommand (COMMAND). `help_acl` overrides the ACL categories of HELP. `usages`
+    restricts HELP to the given subcommands and supplies their usage strings.
     """
     declared = Command(
         name.lower(), handler, arity, frozenset(flags.split()), group, since, summary, "Depends on subcommand.",

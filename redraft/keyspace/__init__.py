@@ -1,6 +1,6 @@
-"""The memtable: a shard's live keys in order, their deadlines, and what a flush must still write.
+"""The memtable: a shard's live keys, their expiry deadlines, and the changes that have not been flushed yet.
 
-Here live `Database` (one numbered database), `Keyspace` (all of a shard's) and `Flush` (memory to image). Here may not
-live: commands, replies, files, clocks. What is written to disk goes through the `RecordWriter` protocol of `flush`,
-which the storage floor implements.
+The main classes are `Database` (one numbered database), `Keyspace` (all databases of a shard) and `Flush` (writes
+changes to the image). The package does not depend on commands, files or clocks. Disk writes go through
+`flush.RecordWriter`, which the storage package implements.
 """

@@ -1,10 +1,10 @@
-"""The bulk of a move: the keys of a range of places, as one argument of a command.
+"""Slot migration payloads: a *bulk* packs a range of keys into one command argument.
 
-Theory. A *recipe* says which keys are meant: those of a range of places (`key_places`), or one portion of a large
-value. What it gives depends on nothing but the recipe and the keys, so replicas that have the same keys make the same
-bytes of it. That is why a move between shards of the same nodes need not send them (`node.migration.payload_elision`).
+A *recipe* selects the data: the keys in a range of scan positions (`scan_index`), or one portion of a large value. The
+result depends only on the recipe and the keys, so replicas with the same keys produce identical bytes. A node that
+holds both shards can therefore build the payload locally (`node.migration.payload_elision`).
 
-Strings without a deadline, which most keys have, stand in two lists of their own: no Python code runs for each of them.
+Most keys are strings without a TTL. They have two lists of their own, so that no Python code runs per key.
 """
 
 from __future__ import annotations
@@ -20,27 +20,27 @@ from redraft.values import codec
 from redraft.values.value import AnyValue, is_divisible
 
 MORE_OF_IT = b"+"
-"""Stands behind the number of a database where the next portion of a key's value is brought."""
+"""Suffix of the database number in a bulk that continues a large value."""
 RECEIPTS = b"-"
-"""Stands for the number of a database where receipts are brought."""
+"""Replaces the database number in a bulk of idempotency records."""
 MOST_AT_HAND = 16
 
 
 class Bulk(msgspec.Struct, frozen=True, array_like=True):
-    """Keys of one database."""
+    """A batch of migrating keys from one database."""
 
     database: bytes
-    """Its number in digits, or `RECEIPTS`; with `MORE_OF_IT` where the records are added to values that are there."""
+    """The database number in decimal, or `RECEIPTS`. Ends in `MORE_OF_IT` if the records extend existing values."""
     string_keys: list[bytes]
     strings: list[bytes]
     """The values of `string_keys`."""
     keys: list[bytes]
-    """The other keys."""
+    """The keys that have a TTL or are not plain strings."""
     records: list[bytes]
     """The records of `keys` (`values.codec`)."""
 
     def add(self, key: bytes, value: AnyValue, deadline_ms: int | None) -> int:
-        """Put a key last; how many bytes its value takes here."""
+        """Append a key and return the encoded size of its value."""
         if type(value) is bytes and deadline_ms is None:
             self.string_keys.append(key)
             self.strings.append(value)
@@ -50,30 +50,30 @@ class Bulk(msgspec.Struct, frozen=True, array_like=True):
         return len(self.records[-1])
 
     def all_keys(self) -> list[bytes]:
-        """The keys of both kinds."""
+        """All keys in the bulk."""
         return self.string_keys + self.keys
 
     def words(self) -> list[bytes]:
-        """The same as a database, a key and a record for each key."""
+        """Flatten the bulk into command arguments: database, key and record for each key."""
         records = [*[codec.encode(each, None) for each in self.strings], *self.records]
         return [word for pair in zip(self.all_keys(), records, strict=True) for word in (self.database, *pair)]
 
 
 class Span(msgspec.Struct, frozen=True, array_like=True, tag="span"):
-    """The recipe for the first keys from a place on: so many that one of the limits is reached."""
+    """A recipe that selects keys from a scan position onward, until one of its limits is reached."""
 
     database: bytes
     first: int
     end: int
-    """The first place that is not meant."""
+    """The end of the position range, exclusive."""
     most_keys: int
     most_bytes: int
     large_bytes: int
-    """Values that take more are left out."""
+    """Larger values are skipped."""
 
 
 class Portion(msgspec.Struct, frozen=True, array_like=True, tag="portion"):
-    """The recipe for a piece of a value: bytes of a string, members of a collection."""
+    """A recipe that selects part of one value: a byte range of a string, or a member range of a collection."""
 
     database: bytes
     key: bytes
@@ -85,13 +85,13 @@ Recipe = Span | Portion
 
 
 class Gathered(NamedTuple):
-    """What a span holds."""
+    """The result of reading a span."""
 
     bulk: Bulk
     large: list[bytes]
-    """The keys that were left out."""
+    """The keys that were skipped because their values are too large."""
     next_place: int
-    """Where the next span begins."""
+    """The scan position at which the next span starts."""
 
 
 encode = msgspec.msgpack.Encoder().encode
@@ -99,8 +99,11 @@ decode = msgspec.msgpack.Decoder(Bulk).decode
 
 
 class AtHand:
-    """The last few bulks that were made on this node, by their origins. Whoever takes one from here, instead of
-    decoding the same bytes from the log, shares its keys and strings with the source: they take no memory twice."""
+    """A cache of the bulks most recently built on this node, keyed by origin.
+
+    Unlike a bulk decoded from the log, a cached one shares its keys and strings with the source shard, so they are not
+    held in memory twice.
+    """
 
     __slots__ = ("_bulks",)
 
@@ -108,34 +111,34 @@ class AtHand:
         self._bulks: dict[bytes, Bulk] = {}
 
     def add(self, origin: bytes, bulk: Bulk) -> None:
-        """Keep a bulk, under a name that holds a digest of its bytes."""
+        """Cache a bulk. `origin` includes a digest of its encoding."""
         self._bulks[origin] = bulk
         if len(self._bulks) > MOST_AT_HAND:
             del self._bulks[next(iter(self._bulks))]
 
     def maybe_bulk(self, origin: bytes) -> Bulk | None:
-        """The bulk of an origin, if it is here."""
+        """The cached bulk for `origin`, or None."""
         return self._bulks.get(origin)
 
     def take(self, origin: bytes, data: bytes) -> Bulk:
-        """The bulk that some bytes hold."""
+        """Remove and return the cached bulk, or decode `data` on a cache miss."""
         return self._bulks.pop(origin, None) or decode(data)
 
     def clear(self) -> None:
-        """Keep nothing."""
+        """Empty the cache."""
         self._bulks.clear()
 
 
 def maybe_bulk(database: Database, recipe: Recipe) -> Bulk | None:
-    """What a recipe gives; None where its key is not there."""
+    """Build the bulk for a recipe. Returns None if the recipe names a missing key."""
     return gather(database, recipe).bulk if isinstance(recipe, Span) else maybe_portion(database, recipe)
 
 
 def gather(database: Database, span: Span) -> Gathered:
-    """The keys of a span, due ones included. O(their number), besides putting lists of places in order.
+    """Read the keys of a span, including expired ones. Linear in their number, plus any sorting in the scan index.
 
-    The span ends by the length of the records, not by `value_bytes`: that is an estimate, which overlooks a long member
-    among short ones, and differs from replica to replica.
+    The byte limit applies to encoded records, not to `value_bytes`: that estimate can miss a long member among short
+    ones, and differs between replicas.
     """
     bulk = Bulk(span.database, [], [], [], [])
     large: list[bytes] = []
@@ -144,13 +147,13 @@ def gather(database: Database, span: Span) -> Gathered:
         some = keys[: max(0, room_keys)]
         strings, taken = _maybe_strings(database, some, span.large_bytes), 0
         if strings is not None and (size := sum(map(len, some)) + sum(map(len, strings))) < room_bytes:
-            # The loop below would do the same, a key at a time.
+            # Fast path, equivalent to the loop below.
             bulk.string_keys.extend(some)
             bulk.strings.extend(strings)
             taken = len(some)
             room_keys, room_bytes, next_place = room_keys - taken, room_bytes - size, places[taken - 1] + 1
         for place, key in zip(places[taken:], keys[taken:], strict=True):
-            if (room_keys <= 0 or room_bytes <= 0) and place >= next_place:  # keys of one place stay together
+            if (room_keys <= 0 or room_bytes <= 0) and place >= next_place:  # never split a scan position
                 return Gathered(bulk, large, next_place)
             value = database.peek(key)
             assert value is not None
@@ -163,26 +166,26 @@ def gather(database: Database, span: Span) -> Gathered:
 
 
 def _maybe_strings(database: Database, keys: list[bytes], most_bytes: int) -> list[bytes] | None:
-    """The values of keys that are there, if all are strings without a deadline, of at most so many bytes each."""
+    """The values of existing keys if all are strings of at most `most_bytes` without a TTL, otherwise None."""
     values = database.peek_all(keys)
     is_plain = {*map(type, values)} == {bytes} and database.deadlines.keys().isdisjoint(keys)
     return cast(list[bytes], values) if is_plain and max(map(len, values)) <= most_bytes else None
 
 
 def portions(database: bytes, key: bytes, value: AnyValue, most_members: int, most_bytes: int) -> Iterator[Portion]:
-    """The recipes for a large value, each for about so many bytes. An indivisible value has one."""
+    """Split a large value into recipes of about `most_bytes` each. An indivisible value gets a single recipe."""
     if isinstance(value, bytes | bytearray):
         length, step = len(value), most_bytes
     elif is_divisible(value):
         length, step = len(value), min(most_members, max(1, most_bytes * len(value) // value.memory_bytes()))
     else:
         length = step = 1
-    # A stream without entries is a value, too.
+    # An empty stream still needs one portion.
     return (Portion(database, key, start, start + step) for start in range(0, max(1, length), step))
 
 
 def maybe_portion(database: Database, portion: Portion) -> Bulk | None:
-    """A portion of a value; None where the key is not there."""
+    """Build the bulk for a portion of a value. Returns None if the key is missing."""
     value = database.peek(portion.key)
     if value is None:
         return None

@@ -1,27 +1,23 @@
-"""One numbered database: ordered live keys, their deadlines, and which of them changed since the last flush.
+"""One numbered database: its keys and values, their expiry deadlines, and the dirty set for the next flush.
 
-Theory. Values are held in dicts and keys in order beside them (`keyspace.key_order`): order is what makes a prefix
-scan walk only its prefix. There are 64 dicts, the segments, because a dict that grows is copied at once: 50 to 100 ms
-for one of 700,000 keys, in which no client would be served. Deadlines are kept apart from values, since most keys
-have none. A key whose deadline is at or before the time of the running command (`now_ms`, the entry's time, never a
-clock) does not exist for that command; a write removes it, a read passes it by.
+Values are stored in 64 dicts, called segments, because a dict resizes all at once: with 700,000 keys that would block
+clients for 50 to 100 ms. A separate sorted index (`keyspace.key_order`) lets a prefix scan visit only matching keys.
 
-A change. A write that a client could notice is *told* to those who watch keys, and counted (`changes`). What
-Redis does not tell of (the state of a stream's groups) and what turns out to be no change (a bit that was set already)
-is written *untold*: `mutable(…, told=False)` and `put_untold`, with `tell` behind it where there was a change after
-all.
+Deadlines are stored apart from values, since most keys have none. A key is expired once its deadline is at or before
+`now_ms`, which is the log entry's timestamp and never a clock reading. Reads ignore expired keys and writes delete
+them.
 
-Copy on write. While a flush of log index N is under way, `flushing` holds the keys that it has not written yet. Whoever
-is about to change a key calls one of the methods below *before* the change; they put the key's state as of N aside.
-That is why a value may be changed in place only between `mutable()` (which freezes) and the end of the handler.
+A write that clients can observe signals the key's watchers and increments `changes`. Writes that Redis does not signal
+(consumer group state) or that may be no-ops (setting a bit that is already set) are silent: use `put_untold` or call
+`mutable` with `told` false, then call `tell` if the value did change.
 
-Invariants (`check`): `order` has exactly the keys of the segments; `deadlines` only has live keys; `due` mirrors
-`deadlines`; every changed key is in `dirty`, or with its string in `dirty_strings`, or is there and in `dirty_slots`.
+Flushing is copy-on-write. While log index N is being flushed, every mutating method first lets `flushing` save the
+key's state as of N. A value may therefore be modified in place only between `mutable()` and the end of the command
+handler.
 
-What this leaves out: which database a client selected, key patterns, types' commands.
-
-The file is long because each change of a key changes its value, its deadline, its place in both orders, what memory it
-takes and what the next flush writes, all at once.
+Invariants (`check`): `order` has exactly the keys of the segments; `deadlines` has only live keys; `due` mirrors
+`deadlines`; every changed key is in `dirty`, or in `dirty_strings` with its value, or exists in one of the
+`dirty_slots`.
 """
 
 from __future__ import annotations
@@ -49,16 +45,16 @@ from redraft.values.value import AnyValue
 SEGMENTS = 64
 SEGMENT_MASK = SEGMENTS - 1
 HASH_SHIFT = 57
-"""A segment is named by high bits of a key's hash, since a dict places its keys by the low ones."""
+"""The high bits of a key's hash select its segment, because dicts index by the low bits."""
 
 
 def segment_of(key: bytes) -> int:
-    """The number of the segment that a key belongs to. The hot methods below have it written out."""
+    """The index of a key's segment. Hot paths inline this expression."""
     return hash(key) >> HASH_SHIFT & SEGMENT_MASK
 
 
 COPIED_KEYS = 16_384
-"""About so many keys are copied at once to save memory: no client is served meanwhile."""
+"""Roughly how many keys are copied per call when dicts are shrunk. Copying blocks clients."""
 
 
 def _held(segments: Sequence[Mapping[bytes, object]], keys: Iterable[bytes]) -> list[bytes]:
@@ -70,25 +66,24 @@ def _size(segments: Sequence[Sized]) -> int:
 
 
 _UNUSED: dict[bytes, AnyValue] = {}
-"""Stands for each segment of a database that has never had a key."""
+"""Shared placeholder for the segments of a database that has never held a key."""
 
 
 class Keeper(Protocol):
-    """Whatever needs the state of keys as it was: the flush under way (`keyspace.flush`), or a trial
-    (`keyspace.undo_log`)."""
+    """Saves the old state of keys before they change. Implemented by `keyspace.flush` and `keyspace.undo_log`."""
 
     def save(self, key: bytes) -> None:
-        """A key is about to change."""
+        """Called just before a key changes."""
 
     def save_all(self, keys: Sequence[bytes]) -> None:
-        """Keys are about to change."""
+        """Called just before several keys change."""
 
 
 class Database:
     """The keys of one database.
 
-    A database is known to the image by its `generation`, a number that is never used twice: FLUSHDB drops the whole
-    object and makes one of a new generation, SWAPDB exchanges two, both without touching a key.
+    The image identifies a database by its `generation`, a number that is never reused. FLUSHDB replaces the object with
+    one of a new generation and SWAPDB swaps two objects, so neither touches any key.
     """
 
     __slots__ = (
@@ -114,34 +109,34 @@ class Database:
     def __init__(self, generation: int, graveyard: Graveyard | None = None) -> None:
         self.generation = generation
         self.graveyard = Graveyard() if graveyard is None else graveyard
-        """Takes large values that no key has any more, to free them in slices."""
+        """Frees large deleted values incrementally."""
         self.segments: list[dict[bytes, AnyValue]] = [_UNUSED] * SEGMENTS
-        """The value of each key, in the segment that `segment_of` names. Only the methods below change them. Until the
-        first key comes, all segments are one shared empty dict: a database may never get a key."""
+        """Values by key, partitioned by `segment_of`. Read-only outside this class. Allocated with the first key, since
+        many databases stay empty."""
         self.size = 0
-        """How many keys there are."""
+        """The number of keys."""
         self._slot_counts: SlotCounts | None = None
         self.places = KeyPlaces(partial(_held, self.segments), partial(_size, self.segments))
         self.order = KeyOrder(on_run=self.places.add_all)
         self.deadlines: dict[bytes, int] = {}
         self.due: SortedList[tuple[int, bytes]] = SortedList()
         self.dirty: set[bytes] = set()
-        """Changed keys: the next flush writes whatever they hold by then."""
+        """Changed keys. The next flush writes their state at the time it starts."""
         self.dirty_strings: dict[bytes, bytes] = {}
-        """Keys that were set to a string without a deadline, and the string: that is what the next flush writes,
-        unless the key is in `dirty` as well."""
+        """Keys that were set to a string without a TTL, with that string. The next flush writes it unless the key is
+        also in `dirty`."""
         self.dirty_slots = 0
-        """Slots of which the next flush writes all keys, as bits (`slots.bits_of`)."""
+        """Bitmap (`slots.bits_of`) of the slots that the next flush writes in full."""
         self.changes = 0
         """Changes since the last flush began."""
         self.footprint = Footprint()
-        """What the keys take in memory."""
+        """Memory accounting for this database."""
         self.expired = 0
-        """Keys removed because their deadline had come."""
+        """The number of keys deleted by expiry."""
         self.flushing: Keeper | None = None
         self.on_change: Callable[[Database, bytes, bool], None] | None = None
-        """Called with each key just before it is written, and with whether that is told; while anybody watches keys or
-        waits for them."""
+        """Called before each write with the key and whether to signal its watchers. None unless there are observers or
+        waiters."""
 
     def __len__(self) -> int:
         return self.size
@@ -149,29 +144,28 @@ class Database:
     # Reading.
 
     def get(self, key: bytes, now_ms: int) -> AnyValue | None:
-        """The key's value, or None when it does not exist at `now_ms`. Not to be changed in place."""
+        """The key's value, or None if it is missing or expired. Do not modify the value in place."""
         if self.deadlines and key in self.deadlines and self.deadlines[key] <= now_ms:
             return None
         return self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)
 
     def get_all(self, keys: list[bytes], now_ms: int) -> list[AnyValue | None]:
-        """What `get` returns for each of several keys, in a third of the time."""
+        """Batch version of `get`, three times as fast per key."""
         if self.deadlines:
             return [self.get(key, now_ms) for key in keys]
         segments = self.segments
         return [segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key) for key in keys]
 
     def peek(self, key: bytes) -> AnyValue | None:
-        """The key's value whatever its deadline, or None. Not to be changed in place."""
+        """The key's value even if it has expired, or None. Do not modify the value in place."""
         return self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK].get(key)
 
     def peek_all(self, keys: list[bytes]) -> list[AnyValue]:
-        """The values of keys that are there, whatever their deadlines. Not to be changed in place."""
+        """Batch version of `peek`. All keys must exist."""
         return list(map(getitem, self._segments_of(keys), keys))
 
     def _segments_of(self, keys: Iterable[bytes]) -> list[dict[bytes, AnyValue]]:
-        """The segment of each key. With these, a loop in C looks keys up, and the processor overlaps their cache
-        misses."""
+        """The segment of each key, so that lookups can run in a C loop where the CPU overlaps their cache misses."""
         segments = self.segments
         return [segments[number >> HASH_SHIFT & SEGMENT_MASK] for number in list(map(hash, keys))]
 
@@ -187,33 +181,32 @@ class Database:
         return self.deadlines.get(key)
 
     def keys_from(self, start: bytes, *, after: bool = False) -> Iterator[bytes]:
-        """Keys in order from `start` on (`after`: without `start` itself), due ones included."""
+        """Iterate over keys in sorted order from `start` (exclusive if `after`), including expired ones."""
         return self.order.keys_from(start, after=after)
 
     def keys_by_place(self, place: int, count: int) -> tuple[list[bytes], int]:
-        """About `count` keys from a place on, and the place where to go on (see `keyspace.scan_index`), due ones
-        included."""
+        """Return about `count` keys from a scan position, including expired ones, and the next cursor."""
         self.order.close_run()
         return self.places.keys_from(place, count)
 
     def keys_in_slot(self, slot: int) -> list[bytes]:
-        """The keys of a slot, due ones included. O(their number)."""
+        """The keys in a slot, including expired ones. Linear in their number."""
         return [key for _, keys in self.keys_between(slot << CRC_BITS, slot + 1 << CRC_BITS) for key in keys]
 
     def keys_between(self, first: int, end: int) -> Iterator[tuple[list[int], list[bytes]]]:
-        """The places and keys from one place up to another (see `KeyPlaces.keys_between`), due ones included."""
+        """Iterate over a range of scan positions (see `KeyPlaces.keys_between`), including expired keys."""
         self.order.close_run()
         return self.places.keys_between(first, end)
 
     def count_slots(self, keys: int) -> bool:
-        """Count about so many keys ahead of `count_by_slot`; return whether others are left."""
+        """Precompute `count_by_slot` for about `keys` more keys. Returns whether work remains."""
         if self._slot_counts is None:
             self._slot_counts = SlotCounts(self.segments, segment_of)
         return self._slot_counts.count(keys)
 
     def count_by_slot(self) -> Mapping[int, int]:
-        """How many keys each slot has that has any, due ones included; it changes with them. O(n) the first time,
-        unless `count_slots` has done that work."""
+        """A live view of the key count of each non-empty slot, including expired keys. The first call is O(n) unless
+        `count_slots` has finished."""
         if not self.size:
             return {}
         self.count_slots(self.size + 1)
@@ -221,10 +214,10 @@ class Database:
         return self._slot_counts.by_slot
 
     def random_key(self, random: Random) -> bytes | None:
-        """A key drawn uniformly, due ones included; None when there is none."""
+        """A uniformly random key, which may be expired, or None if the database is empty."""
         return self.order.random(random) if self.size else None
 
-    # Changing. Every method first puts aside what a running flush still needs.
+    # Writing. Each method first saves the old state if a running flush needs it.
 
     def _begin(self) -> None:
         """Allocate the segments for the first key, unless they exist already."""
@@ -232,7 +225,7 @@ class Database:
             self.segments[:] = [{} for _ in range(SEGMENTS)]
 
     def put(self, key: bytes, value: AnyValue, keeps_deadline: bool = True) -> None:
-        """Set a key's value. Its deadline stays as it is (APPEND), or goes (SET)."""
+        """Set a key's value, and either keep its TTL (APPEND) or clear it (SET)."""
         if self.flushing is not None:
             self.flushing.save(key)
         if self.on_change is not None:
@@ -263,7 +256,7 @@ class Database:
             self.due.remove((self.deadlines.pop(key), key))
 
     def put_untold(self, key: bytes, value: AnyValue) -> None:
-        """As `put`, for a string that clients see no change in, or will be told of by `tell`."""
+        """Like `put`, but without signaling watchers or counting a change. Call `tell` if the value did change."""
         on_change, self.on_change = self.on_change, None
         if on_change is not None:
             on_change(self, key, False)
@@ -272,17 +265,17 @@ class Database:
         self.changes -= 1
 
     def tell(self, key: bytes) -> None:
-        """Count an earlier untold write as a change, and notify the clients that watch the key."""
+        """Count an earlier silent write as a change and signal the key's watchers."""
         self.changes += 1
         self.touch(key)
 
     def touch(self, key: bytes) -> None:
-        """Tell those who watch a key that it was written, though its value is as before, and nothing counts it."""
+        """Signal a key's watchers without changing its value or counting a change."""
         if self.on_change is not None:
             self.on_change(self, key, True)
 
     def replace_all(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """As `put` for each key and its string, in order, and their deadlines go; twice as fast per key."""
+        """Set keys to strings in order and clear their TTLs. Twice as fast per key as `put`."""
         if self.flushing is not None:
             self.flushing.save_all(keys)
         if self.on_change is not None:
@@ -317,7 +310,7 @@ class Database:
                 self.due.remove((self.deadlines.pop(key), key))
 
     def bring_strings(self, keys: list[bytes], values: list[bytes]) -> None:
-        """As `replace_all` and `dirty_by_slot`, and faster where all keys are new. Each key comes once."""
+        """Import distinct migrating keys: `replace_all` plus `dirty_by_slot`, with a fast path if all are new."""
         self._begin()
         segments = self._segments_of(keys)
         if self.flushing is not None or self.on_change is not None or any(map(contains, segments, keys)):
@@ -335,8 +328,8 @@ class Database:
             self._slot_counts.add_counted(keys, counts)
 
     def dirty_by_slot(self, keys: list[bytes]) -> None:
-        """Have the next flush find some keys, which are there, by their slots. A move brings millions of keys of few
-        slots, and a set of them all would hold the node up each time that it grows."""
+        """Mark existing keys dirty by slot instead of individually. A migration imports millions of keys in a few
+        slots, and a set of them would stall the node on every resize."""
         slots = list(slots_of(keys))
         self._dirty_between(min(slots), max(slots))
         for key in keys:
@@ -347,7 +340,7 @@ class Database:
         self.dirty_slots |= (2 << last_slot) - (1 << first_slot)
 
     def delete(self, key: bytes, *, is_reaped: bool = False) -> bool:
-        """Remove a key whatever its deadline; whether it was there. With `is_reaped` it stays in `due`."""
+        """Delete a key, expired or not, and return whether it existed. With `is_reaped` the caller updates `due`."""
         value = self.take(key, is_reaped=is_reaped)
         if value is None:
             return False
@@ -356,7 +349,7 @@ class Database:
         return True
 
     def take(self, key: bytes, *, is_reaped: bool = False) -> AnyValue | None:
-        """Remove a key whatever its deadline; its value, which lives on elsewhere, or None when it was not there."""
+        """Remove a key, expired or not, and return its value without freeing it. Returns None if it is missing."""
         segment = self.segments[hash(key) >> HASH_SHIFT & SEGMENT_MASK]
         if key not in segment:
             return None
@@ -382,7 +375,7 @@ class Database:
         return value
 
     def delete_first(self, first: int, end: int, limit: int) -> int:
-        """Delete the first `limit` keys from one place up to another, by place and name; how many there were."""
+        """Delete the first `limit` keys in a position range, ordered by position and name. Returns the count."""
         found: list[tuple[int, bytes]] = []
         for places, keys in self.keys_between(first, end):
             count = bisect_right(places, places[min(len(places), limit - len(found)) - 1])
@@ -401,8 +394,10 @@ class Database:
         return len(keys)
 
     def take_strings(self, keys: Iterable[bytes]) -> list[bytes]:
-        """As `take` for each key that has a string and no deadline, in a third of the time; return the other keys.
-        Neither observers nor the next flush hear of it, as when a trial is undone that has added the keys."""
+        """Remove the keys that hold a string without a TTL, three times as fast as `take`. Returns the other keys.
+
+        Observers and the dirty set are bypassed, as is needed to roll back speculatively added keys.
+        """
         segments, deadlines, discard = self.segments, self.deadlines, self.order.discard
         others: list[bytes] = []
         taken: list[bytes] = []
@@ -425,7 +420,7 @@ class Database:
         return others
 
     def set_deadline(self, key: bytes, deadline_ms: int | None) -> None:
-        """Give a live key a deadline (Unix ms), or none."""
+        """Set or clear the deadline (Unix ms) of an existing key."""
         if self.flushing is not None or self.on_change is not None:
             self._before_change(key)
         self.changes += 1
@@ -438,8 +433,11 @@ class Database:
             self.due.add((deadline_ms, key))
 
     def mutable(self, key: bytes, now_ms: int, *, told: bool = True) -> AnyValue | None:
-        """The key's value to be changed in place by this command, or None when it does not exist (a due key is
-        removed first). A flush under way gets a frozen copy. `told`: this is a change for certain."""
+        """The key's value for in-place modification by the current command, or None if it is missing.
+
+        An expired key is deleted first, and a running flush gets a frozen copy. With `told`, the call counts as a
+        change and signals watchers.
+        """
         if self.deadlines and key in self.deadlines and self.deadlines[key] <= now_ms:
             self.drop_if_due(key, now_ms)
             return None
@@ -461,34 +459,34 @@ class Database:
             self.graveyard.retire(old)
 
     def drop_if_due(self, key: bytes, now_ms: int) -> bool:
-        """Remove the key if its deadline has come; whether it did. Writes call it for the keys that they touch."""
+        """Delete the key if it has expired, and return whether it had. Writes call this for the keys they access."""
         if self.deadlines and key in self.deadlines and self.deadlines[key] <= now_ms:
             self.expired += 1
-            self.changes -= 1  # to clients it was gone
+            self.changes -= 1  # clients already saw the key as deleted
             return self.delete(key)
         return False
 
     def is_due(self, now_ms: int) -> bool:
-        """Whether there is a key whose deadline has come."""
+        """Whether any key has expired."""
         return bool(self.deadlines) and self.due[0][0] <= now_ms
 
     def count_due(self, now_ms: int) -> int:
-        """How many keys there are whose deadline has come. O(log n)."""
+        """The number of expired keys. O(log n)."""
         return self.due.bisect_left((now_ms + 1, b"")) if self.is_due(now_ms) else 0
 
     def falls_due(self, after_ms: int, by_ms: int) -> bool:
-        """Whether there is a key whose deadline comes after one time and by another."""
+        """Whether any key expires in the interval (`after_ms`, `by_ms`]."""
         if not self.is_due(by_ms):
             return False
         place = self.due.bisect_left((after_ms + 1, b""))
         return place < len(self.due) and self.due[place][0] <= by_ms
 
     def reap(self, now_ms: int, limit: int) -> int:
-        """Remove up to `limit` keys that are due, earliest deadline first; how many it removed."""
+        """Delete up to `limit` expired keys, earliest deadline first. Returns the count."""
         reaped = min(limit, self.due.bisect_left((now_ms + 1, b"")))
         for _, key in self.due[:reaped]:
             self.delete(key, is_reaped=True)
-        del self.due[:reaped]  # at once, which takes half of what it would take one by one
+        del self.due[:reaped]  # twice as fast as removing them one by one
         self.expired += reaped
         self.changes -= reaped
         return reaped
@@ -496,28 +494,28 @@ class Database:
     # Memory.
 
     def memory_bytes(self) -> int:
-        """Bytes that the keys take, estimated (see `keyspace.footprint`)."""
+        """Estimated memory usage of the database (see `keyspace.footprint`)."""
         return self.footprint.all_bytes(self)
 
     def places_bytes(self) -> int:
-        """The part of `memory_bytes` that the indexes of keys take, without the keys and values themselves."""
+        """The part of `memory_bytes` used by key indexes."""
         return self.footprint.places_bytes(self)
 
     def slot_counts_bytes(self) -> int:
-        """What the counts by slot take. It is no part of `memory_bytes`, by which keys are evicted and writes refused:
-        only a replica that was asked has them."""
+        """Memory used by the per-slot counts. Not all replicas have them, so they are excluded from `memory_bytes`,
+        which drives eviction and OOM errors."""
         return 0 if self._slot_counts is None else self._slot_counts.memory_bytes()
 
     def usage_bytes(self, key: bytes) -> int:
-        """Bytes that a key takes, with its value and its share of the indexes; 0 if there is no such key."""
+        """Memory used by a key, its value and its share of the indexes; 0 if the key is missing."""
         value = self.peek(key)
         return 0 if value is None else content_bytes(key, value) + self.places_bytes() // self.size
 
     def shrink(self) -> None:
-        """Give back some of what containers have kept for keys that are gone: Python's never shrink by themselves."""
+        """Reclaim some of the capacity left by deleted keys. Python's dicts do not shrink on deletion."""
         self.footprint.shrink()
         copied = 0
-        if is_sparse(self.segments[-1]):  # it is copied last, and has as many keys as any other
+        if is_sparse(self.segments[-1]):  # representative of all segments, and shrunk last
             for number, segment in enumerate(self.segments):
                 if copied < COPIED_KEYS and is_sparse(segment):
                     self.segments[number] = dict(segment)
@@ -539,8 +537,8 @@ class Database:
             self.deadlines = dict(self.deadlines)
 
     def load(self, items: Iterable[tuple[bytes, AnyValue, int | None]], *, by_slot: bool = False) -> None:
-        """Add keys to an empty database, each with its value and its deadline (Unix ms). They come in ascending order,
-        or `by_slot`, and are not dirty."""
+        """Fill an empty database from (key, value, deadline in Unix ms) items without marking them dirty. The items are
+        sorted by key, or by slot with `by_slot`."""
         assert not self.size
         self._begin()
         self._slot_counts = None
@@ -569,13 +567,16 @@ class Database:
         self.due.update((deadline_ms, key) for key, deadline_ms in self.deadlines.items())
 
     def dirty_all(self) -> None:
-        """Have the next flush write every key: there is an image to be made anew. O(1)."""
+        """Mark every key dirty, to rebuild the image. O(1)."""
         self.dirty, self.dirty_strings = set(), {}
         self.dirty_slots = (1 << SLOT_COUNT) - 1 if self.size else 0
 
     def abandon(self) -> None:
-        """Free all that is here in slices: nobody needs this database any more. Code that still refers to it, as the
-        last write does, finds it empty and keeps none of its memory: emptied dicts never shrink."""
+        """Queue the database's contents for lazy freeing.
+
+        The containers are replaced because emptied dicts never shrink: a lingering reference to the database, such as
+        the last write's, would keep their memory alive.
+        """
         parts = (self.order, self.places, self.deadlines, self.due, self.dirty, self.dirty_strings)
         self.graveyard.take_in(self.segments, *parts, *self.footprint.parts())
         self.segments, self.size, self.footprint = [_UNUSED] * SEGMENTS, 0, Footprint()

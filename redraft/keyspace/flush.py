@@ -1,30 +1,28 @@
-"""A flush: the keys that changed since the last one, written in order to the image, as of one log index.
+"""Incremental flush: writes the keys changed since the previous flush to the image, sorted, as of one log index.
 
-Theory. When a flush of index N begins, each database hands over its dirty keys and starts anew. From
-then on `waiting` holds the keys that are still to be written *as they were at N*. A command that is about to change
-such a key calls `save` first, which puts the state as of N aside; a key that nobody changes is read from the live map
-when its turn comes, which is still its state as of N. So there is no fork, no pause and no copy of anything that is not
-changed meanwhile.
+When the flush of index N starts, each database's dirty set becomes `waiting`. A command that is about to change one of
+these keys first calls `save`, which preserves its state as of N. Unchanged keys are read from the live database. This
+needs no fork and no pause, and copies only what changes during the flush.
 
-Strings that were set in runs (SET, MSET, INCR and its kin) need none of that: `strings` has them with their keys as of
-N, whatever becomes of the keys, so that neither the flush nor who changes one has to look anything up. Measured with a
-million keys set at random, a flush each 100,000: flush and change together take a fifth less.
+Strings written by runs (SET, MSET, INCR and similar) skip copy-on-write: `strings` already holds their values as of N,
+so neither the flush nor later writes need a lookup. With a million random keys and a flush every 100,000, this cuts the
+combined cost of writing and flushing by a fifth.
 
-The work is cut into units (a run of keys sorted, one record, one piece of a large collection), so that a tick does as
-many as its time allows. Sorting a million keys at once would take half a second: so they are dealt out by slot, and the
-keys of a slot are sorted when its turn comes. Where many keys crowd into one slot, and where the image has no slots
-(`image_keys`), a sample of the keys, sorted, tells into which of many runs each key belongs.
+Work is divided into small units (one sort, one record, one piece of a large collection) to fit a tick's time budget.
+Sorting a million keys at once would take half a second, so keys are partitioned by slot and each slot is sorted just
+before it is written. A very large slot, or an image without slot prefixes (`image_keys`), is partitioned further by
+sampled pivots.
 
-Some slots are dirty as a whole: a move has brought them, or the image is made anew. The flush *walks* through their
-keys by place (`key_places`), adds a run at a time to `waiting`, and writes the slots that it has passed. A key that
-changes ahead of the walk is put aside, too, and joins the next run.
+Whole slots are dirty after a migration or when the image is rebuilt. The flush *walks* these in scan order
+(`scan_index`), adds their keys to `waiting` in batches, and writes each slot once the walk has passed it. A key that
+changes ahead of the walk is saved too, and joins the next batch.
 
-Most keys have strings, which are read and written by the handful; a handful with anything else in it, a key at a time.
+Strings, the common case, are written in small batches. A batch that contains anything else is written key by key.
 
-Invariants: a key that is in `waiting` or in `strings` is not written yet, and what `waiting` says goes where it is in
-both; a key in `saved` is in `waiting`, or joins the next run; `saved` and `strings` never hold a state later than N.
+Invariants: keys in `waiting` or `strings` are not written yet, and `waiting` takes precedence; a key in `saved` is in
+`waiting` or joins the next batch; `saved` and `strings` never hold state newer than N.
 
-What this leaves out: files (the writer's), when to flush (the shard's), and making the result durable (`finish`).
+The caller schedules the flush. The writer owns the files and makes them durable.
 """
 
 from __future__ import annotations
@@ -47,34 +45,34 @@ if TYPE_CHECKING:
     from redraft.values.value import AnyValue
 
 RUN_KEYS = 1024
-"""Keys put in order at once, on average: about half a millisecond."""
+"""Average number of keys sorted per step, about 0.5 ms of work."""
 CROWDED_KEYS = 4 * RUN_KEYS
-"""More keys than this are not sorted at once."""
+"""The maximum number of keys sorted in one step."""
 FEW_SLOTS = 1024
-"""Fewer slots than this are sorted before their keys are written."""
+"""Below this many dirty slots, sort their numbers instead of iterating over all slots."""
 RUN_UNITS = 256
-"""What it costs to put a run in order, or to deal out as many keys, counted in records written."""
+"""The cost of sorting or partitioning `RUN_KEYS` keys, in units of one written record."""
 HANDFUL = 64
-"""Strings written in one step, if none is long."""
+"""The number of short strings written per step."""
 LONG_BYTES = 1 << 16
 """A longer string is written in a step of its own."""
 SAMPLES = 8
-"""Keys of the sample for each run: the more, the closer runs are to the same length."""
+"""Sampled keys per partition. More samples give more even partitions."""
 
 
 class RecordWriter(Protocol):
-    """Where a flush puts its records; keys come in strictly ascending order."""
+    """The destination of a flush. Keys arrive in strictly ascending order."""
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Set a key of the image."""
+        """Write a record."""
 
     def put_all(self, keys: list[bytes], values: list[bytes]) -> None:
-        """Set keys of the image."""
+        """Write several records."""
         for key, value in zip(keys, values, strict=True):
             self.put(key, value)
 
     def put_pieces(self, key: bytes, pieces: Iterable[bytes]) -> Iterator[None]:
-        """Set a key of the image to what the pieces are together, a piece a step."""
+        """Write a record that is the concatenation of `pieces`, yielding after each piece."""
         value = bytearray()
         for piece in pieces:
             value += piece
@@ -82,15 +80,15 @@ class RecordWriter(Protocol):
         self.put(key, bytes(value))
 
     def delete(self, key: bytes) -> None:
-        """Remove a key of the image, whether it is there or not."""
+        """Delete a record, which need not exist."""
 
 
 Saved = bytes | tuple[codec.FrozenRecord | None, int | None]
-"""A key's record, or what it will be made of: the frozen value, if there is one, and the deadline (Unix ms)."""
+"""A key's encoded record, or its frozen value (None if deleted) and deadline (Unix ms)."""
 
 
 class DatabaseFlush:
-    """What a flush still has to write of one database."""
+    """The flush of one database."""
 
     __slots__ = (
         "_changed_ahead",
@@ -106,7 +104,7 @@ class DatabaseFlush:
     )
 
     def __init__(self, database: Database, *, has_slots: bool) -> None:
-        """`has_slots`: the image's keys do (see `image_keys`)."""
+        """`has_slots`: whether image keys include the slot (see `image_keys`)."""
         self._database = database
         self._has_slots = has_slots
         self.prefix = prefix_of(database.generation, has_slots=has_slots)
@@ -114,23 +112,23 @@ class DatabaseFlush:
         self.strings = database.dirty_strings
         self.saved: dict[bytes, Saved] = {}
         self._slots = database.dirty_slots
-        """The slots of the walk, as bits; 0 when it is over."""
+        """Bitmap of the slots to walk; 0 once the walk is complete."""
         self._walked_to = 0
-        """The place where the walk goes on."""
+        """The scan position at which the walk resumes."""
         self._changed_ahead: list[bytes] = []
         self.keys = len(self)
-        """Keys to write, as far as they are known."""
+        """The total number of keys to write, as known so far."""
         database.dirty_slots = 0
         database.dirty = set()
         database.dirty_strings = {}
         database.flushing = self
 
     def __len__(self) -> int:
-        """Keys still to be written, those twice that are in both; without those that the walk has not come to."""
+        """The number of unwritten keys, excluding those ahead of the walk. A key in both containers counts twice."""
         return len(self.waiting) + len(self.strings)
 
     def save(self, key: bytes) -> None:
-        """Put the key's present state aside if the flush still needs it; called just before it changes."""
+        """Save the key's current state if the flush still needs it. Called just before the key changes."""
         if key in self.waiting:
             if key not in self.saved:
                 self.saved[key] = self._as_of_now(key)
@@ -142,7 +140,7 @@ class DatabaseFlush:
         return place >= self._walked_to and bool(self._slots >> (place >> CRC_BITS) & 1)
 
     def save_all(self, keys: Iterable[bytes]) -> None:
-        """As `save` for each key; called just before they change. The order reaches nothing."""
+        """Batch version of `save`. Iteration order does not affect the result."""
         if self._slots:
             for key in keys:
                 self.save(key)
@@ -162,7 +160,7 @@ class DatabaseFlush:
         return None if value is None else codec.freeze(value), deadline_ms
 
     def work(self, writer: RecordWriter) -> Iterator[int]:
-        """Do a little at each step, and say how many units it was; a unit is about a record written."""
+        """Run the flush in small steps, yielding the cost of each in units of about one written record."""
         by_slot = yield from self._deal()
         keys: list[bytes] = []
         places: list[bytes] = []
@@ -185,17 +183,17 @@ class DatabaseFlush:
         self._database.flushing = None
 
     def _whole_slots(self, by_slot: dict[int, list[bytes]]) -> Iterator[int | None]:
-        """The slots to write, in order, each when all its keys are dealt out; None after a run of the walk."""
+        """Yield slots in order once all their keys are collected, and None after each step of the walk."""
         first = 0
         for end in chain(self._walk(by_slot), [SLOT_COUNT]):
-            # To sort many slots would take 3 ms.
+            # Sorting many slots would take 3 ms.
             yield from sorted(filter(end.__gt__, by_slot)) if len(by_slot) < FEW_SLOTS else range(first, end)
             first = end
             if end < SLOT_COUNT:
                 yield None
 
     def _walk(self, by_slot: dict[int, list[bytes]]) -> Iterator[int]:
-        """Deal out the keys of the dirty slots, a run at each step; yield the first slot that may get more."""
+        """Collect the keys of the dirty slots in batches. After each batch, yield the first incomplete slot."""
         while self._slots and self._database.places.prepare(RUN_KEYS):
             yield 0
         for first, last in ranges_in(self._slots):
@@ -212,7 +210,7 @@ class DatabaseFlush:
         self._slots = 0
 
     def _next_run(self, end: int) -> tuple[list[bytes], int]:
-        """The next keys of the walk before a place, and the place behind them."""
+        """The walk's next batch of keys before position `end`, and the position at which to resume."""
         found: list[bytes] = []
         for places, keys in self._database.keys_between(self._walked_to, end):
             found += keys
@@ -221,7 +219,7 @@ class DatabaseFlush:
         return found, end
 
     def _write_all(self, all_keys: list[bytes], places: list[bytes], writer: RecordWriter) -> Iterator[int]:
-        """Write keys to their places in the image."""
+        """Write the records of keys under the given image keys."""
         for first in range(0, len(all_keys), HANDFUL):
             keys = all_keys[first : first + HANDFUL]
             records = self._take_records(keys) if self.waiting else self._take_strings(keys)
@@ -233,7 +231,7 @@ class DatabaseFlush:
             yield len(keys)
 
     def _take_strings(self, keys: list[bytes]) -> list[bytes] | None:
-        """The records of keys of `strings`, which are written with that, if none is long."""
+        """Remove keys from `strings` and return their records. Does nothing and returns None if a value is long."""
         values = list(map(self.strings.pop, keys))
         if len(max(values, key=len)) <= LONG_BYTES:
             return [b"\0" + value for value in values]
@@ -241,7 +239,7 @@ class DatabaseFlush:
         return None
 
     def _take_records(self, keys: list[bytes]) -> list[bytes] | None:
-        """The records of any keys, which are written with that, if all have strings that are not long."""
+        """Mark keys as written and return their records. Does nothing and returns None unless all are short strings."""
         waiting, saved, strings = self.waiting, self.saved, self.strings
         segments, deadlines = self._database.segments, self._database.deadlines
         records: list[bytes] = []
@@ -264,16 +262,16 @@ class DatabaseFlush:
         return records
 
     def _written(self, keys: list[bytes]) -> None:
-        """The flush is done with these keys."""
+        """Mark keys as written."""
         waiting, saved, strings = self.waiting, self.saved, self.strings
         for key in keys:
-            # One by one: a set copies itself, all at once, after many of it went by difference_update.
+            # Avoid difference_update: after many removals it rebuilds the whole set at once.
             waiting.discard(key)
             saved.pop(key, None)
             strings.pop(key, None)
 
     def _write(self, key: bytes, place: bytes, writer: RecordWriter) -> Iterator[int]:
-        """Write a key, whatever it has."""
+        """Write one key of any type, or its deletion."""
         if key not in self.waiting:
             record: Saved = codec.freeze(self.strings[key]), None
         else:
@@ -289,7 +287,7 @@ class DatabaseFlush:
         yield 1
 
     def _deal(self) -> Generator[int, None, dict[int, list[bytes]]]:
-        """The keys to write by slot; all of them as if they were of slot 0 where the image has none."""
+        """Partition the dirty keys by slot. If the image has no slot prefixes, all go to slot 0."""
         waiting = self.waiting
         by_slot: dict[int, list[bytes]] = defaultdict(list)
         for keys, known in ((iter(waiting), None), (iter(self.strings), waiting)):
@@ -302,13 +300,13 @@ class DatabaseFlush:
 
     def _deal_out(self, keys: list[bytes], by_slot: dict[int, list[bytes]]) -> None:
         if self._has_slots:
-            # As a loop that appends each key to the list of its slot, in two thirds of the time.
+            # Appends each key to its slot's list, in two thirds of the time of a Python loop.
             deque(map(list.append, map(by_slot.__getitem__, slots_of(keys)), keys), maxlen=0)
         else:
             by_slot[0] += keys
 
     def _divide(self, keys: list[bytes]) -> Generator[int, None, list[list[bytes]]]:
-        """Many keys in runs of about `RUN_KEYS`, by a sample of them."""
+        """Partition keys into ranges of about `RUN_KEYS` keys, using sampled pivots."""
         pivots = sorted(keys[:: RUN_KEYS // SAMPLES])[SAMPLES::SAMPLES]
         runs: list[list[bytes]] = [[] for _ in range(len(pivots) + 1)]
         while keys:
@@ -324,9 +322,9 @@ class DatabaseFlush:
 
 
 class Flush:
-    """A flush of a whole keyspace as of the moment it was made.
+    """A flush of a whole keyspace, as of the moment this object is created.
 
-    Databases are written in the order of what their keys begin with in the image.
+    Databases are written in the order of their image key prefixes.
     """
 
     __slots__ = ("_work", "parts")
@@ -338,7 +336,7 @@ class Flush:
         self._work = chain.from_iterable(part.work(writer) for part in self.parts)
 
     def step(self, units: int) -> bool:
-        """Do about `units` units of work (a record, or a piece of a large one); whether all is written."""
+        """Write about `units` records or pieces of large records. Returns whether the flush is complete."""
         for cost in self._work:
             units -= cost
             if units <= 0:
@@ -347,7 +345,7 @@ class Flush:
 
     @property
     def keys(self) -> int:
-        """Keys to write, in all; it grows while dirty slots are walked through."""
+        """The total number of keys to write. It grows while dirty slots are walked."""
         return sum(part.keys for part in self.parts)
 
     def remaining(self) -> int:

@@ -1,15 +1,13 @@
-"""What the keys of one database take in memory.
+"""Memory accounting for one database.
 
-Theory. `held_bytes` follows what keys and strings take with each change, which costs 20 ns a string. What a collection
-takes costs some microseconds to find out, and it may change a thousand times before anybody asks: so the keys of
-those that changed are gathered in `uncounted`, and looked at when somebody asks, a slice at a time. Until then each
-counts as it did last. One that was never counted is taken to be small: keys are evicted by this figure, so a few large
-values must not be taken for many.
+`held_bytes` is updated on every change to a key or string, at 20 ns per string. Measuring a collection takes
+microseconds, and it may change thousands of times between queries, so changed collections are queued in `uncounted` and
+measured incrementally on demand. Until then they count at their previous size. A collection that was never measured is
+assumed to be small: the estimate drives eviction, so it must not extrapolate from a few large values.
 
-What the containers take besides is known from their sizes, and what the allocator adds to strings from a sample
-(`keyspace.sizes`).
+Container overhead is computed from container sizes, and allocator overhead is sampled (`keyspace.sizes`).
 
-Invariant (`check`): `held_bytes` is of all keys and of their values, but for those that were never counted.
+Invariant (`check`): `held_bytes` covers all keys, and all values that have been measured at least once.
 """
 
 from __future__ import annotations
@@ -33,14 +31,14 @@ from redraft.keyspace.sizes import (
 from redraft.values.value import AnyValue
 
 SPARSE_BYTES = 120
-"""A dict that takes more bytes than this per key still has the room of keys that are gone."""
+"""A dict that uses more bytes per key than this has excess capacity from deleted keys."""
 GROWN_BYTES = 61
-"""The most bytes per key that a dict takes if no key was deleted from it."""
+"""The maximum bytes per key of a dict that has had no deletions."""
 SPARSE_KEYS = 64
 TABLES_STEADY = 1024
-"""While the number of keys has changed by less than one part in so many, their dicts are taken to be as large."""
+"""Segment sizes are measured again once the key count changes by more than one part in this many."""
 LOOKED_AT_KEYS = 64
-"""How many keys are sampled to find out what the allocator adds."""
+"""The number of keys sampled to estimate allocator overhead."""
 
 
 class Keys(Protocol):
@@ -56,7 +54,7 @@ class Keys(Protocol):
 
 
 class Footprint:
-    """What the keys of one database take. The database adds to `held_bytes` and `uncounted` itself."""
+    """The memory usage of one database, which updates `held_bytes` and `uncounted` directly."""
 
     __slots__ = (
         "_added_bytes",
@@ -70,20 +68,20 @@ class Footprint:
 
     def __init__(self) -> None:
         self.held_bytes = 0
-        """Bytes of keys and values, without what every key costs besides."""
+        """Bytes of keys and values, excluding per-key overhead."""
         self.uncounted: set[bytes] = set()
-        """Keys whose values are to be counted: collections, and strings that are changed in place."""
+        """Keys whose values need measuring: collections, and strings modified in place."""
         self._outdated: dict[bytes, int] = {}
         """For each uncounted key that was counted before, the old size that `held_bytes` still includes."""
         self._added_bytes: float = ADDED_BYTES
-        """What the allocator adds to a key and its string, on average; sampled at `_looked_at_size` keys."""
+        """Average allocator overhead of a key and its string, sampled when there were `_looked_at_size` keys."""
         self._looked_at_size = 0
         self._tables_bytes = 0
-        """What the dicts of the segments took when there were `_tables_at_size` keys."""
+        """The size of the segment dicts when there were `_tables_at_size` keys."""
         self._tables_at_size = 0
 
     def on_change(self, key: bytes, value: AnyValue) -> None:
-        """A value that was counted, and is no `bytes`, is about to change in place."""
+        """Queue a measured, mutable value for measuring again. Called before it is modified in place."""
         self.uncounted.add(key)
         self._outdated[key] = _as_counted(value)
 
@@ -108,8 +106,7 @@ class Footprint:
         return self.held_bytes + of_uncounted + round((KEY_BYTES + self._added_bytes) * size) + self.places_bytes(keys)
 
     def places_bytes(self, keys: Keys) -> int:
-        """The bytes that the indexes of keys take, without the keys and values themselves. Room in dicts that will be
-        given back does not count."""
+        """Memory used by key indexes, excluding dict capacity that shrinking will reclaim."""
         size, timed = keys.size, len(keys.deadlines)
         if not size:
             return 0
@@ -120,7 +117,7 @@ class Footprint:
         return found + DEADLINE_BYTES * timed + min(SPARSE_BYTES * timed, sys.getsizeof(keys.deadlines))
 
     def _look_at_strings(self, keys: Keys) -> None:
-        """Find out what the allocator adds to keys and strings."""
+        """Sample the allocator overhead of keys and strings."""
         items = [(key, value) for key in keys.order.some(LOOKED_AT_KEYS) if (value := keys.peek(key)) is not None]
         self._added_bytes = added_bytes(items) / len(items) if items else ADDED_BYTES
         self._looked_at_size = keys.size
@@ -140,7 +137,7 @@ class Footprint:
         return sizes
 
     def shrink(self) -> None:
-        """Dicts are about to be made anew, without the room of keys that are gone."""
+        """Invalidate cached measurements because the dicts are being rebuilt."""
         self._looked_at_size = self._tables_at_size = 0
         if not self.uncounted:
             self.uncounted, self._outdated = set(), {}
@@ -159,7 +156,7 @@ class Footprint:
 
 
 def is_sparse(held: dict[bytes, Any]) -> bool:
-    """Whether a dictionary takes far more room than its keys need."""
+    """Whether a dict is far larger than its keys require."""
     return sys.getsizeof(held) > SPARSE_BYTES * (len(held) + SPARSE_KEYS)
 
 
@@ -169,5 +166,5 @@ def is_oversized(held: dict[bytes, Any]) -> bool:
 
 
 def _as_counted(value: AnyValue) -> int:
-    """What `count` has found that a value takes, which has not changed since."""
+    """The size that `count` recorded for a value that has not changed since."""
     return value_bytes(value) if isinstance(value, (bytes, bytearray)) else value.counted_bytes

@@ -1,12 +1,12 @@
-"""Receipts: the answers that named writes were given, kept so that no such write is done twice.
+"""Idempotency records: the stored replies of REDRAFT ONCE writes.
 
-Theory. A client that does not know what has become of a write can only send it again, and then it may be done twice. So
-a write may carry a name (REDRAFT ONCE). With what it does, the log says what it was answered: that is its *receipt*,
-and whoever sends the name again gets the same answer, at whatever node, after whatever loss.
+A client that retries a write with an unknown outcome may execute it twice. To prevent that, a write can carry an
+idempotency key. Its reply is then logged together with its effects, and a retry gets the same reply from any node, even
+after a failover.
 
-Receipts are kept like the keys of a database, which gives them all that keys have: they are flushed as they change, are
-in snapshots, take memory that is counted, and go when their time is over. No client can select this database, and
-nothing that empties databases empties it. A receipt is in the slot of the write's first key, and goes where that goes.
+The records are stored as keys of an internal database, so they are flushed, included in snapshots, counted as memory
+and expired like other keys. Clients can neither select nor empty this database. A record belongs to the slot of the
+write's first key and migrates with it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from redraft.ids import SLOT_COUNT, Slot
 from redraft.resp.reply import Encoded
 
 GENERATION = (1 << 31) - 1
-"""The generation of the receipts: the largest that an image can have, which databases never reach."""
+"""The generation of the idempotency database: the maximum that an image allows, which other databases never reach."""
 _SIZE = struct.Struct(">I")
 
 
@@ -35,7 +35,7 @@ def _tags() -> list[bytes]:
 
 
 def place(slot: Slot, name: bytes) -> bytes:
-    """Where the receipt of a write stands; a key of that slot.
+    """The key under which an idempotency record is stored. It hashes to `slot`.
 
     >>> from redraft.slots import key_slot
     >>> key_slot(place(key_slot(b"account:7"), b"a name")) == key_slot(b"account:7")
@@ -45,12 +45,12 @@ def place(slot: Slot, name: bytes) -> bytes:
 
 
 def pack(resp2: bytes, resp3: bytes) -> bytes:
-    """An answer as a receipt has it."""
+    """Encode a reply, given in both protocol versions, as an idempotency record."""
     return _SIZE.pack(len(resp2)) + resp2 + (b"" if resp2 == resp3 else resp3)
 
 
 def unpack(receipt: bytes) -> Encoded:
-    """The answer that a receipt has."""
+    """Decode the reply in an idempotency record."""
     end = _SIZE.size + _SIZE.unpack_from(receipt)[0]
     resp2 = receipt[_SIZE.size : end]
     return Encoded(resp2, receipt[end:] or resp2)

@@ -1,45 +1,45 @@
-"""How the image names a key: by its database, its slot and its own name, so that slots in a range lie together.
+"""The key format of the image. Keys sort by database, slot and name, so a slot range is contiguous.
 
 ```
 generation, key                          until the cluster is at the feature level `SLOTS_IN_IMAGES`
 generation ^ 0x40000000, slot, key       from the first flush after that (4 bytes and 2 bytes, big endian)
 ```
 
-An older version cannot read the second form. So a node takes it up when every node of the cluster knows it: until then
-it sends nobody an image that they could not read, and an older version still starts on its directory. From then on the
-cluster does not admit older versions (`levels`), and they refuse the image because of its format.
+Older versions cannot read the second format, so a node switches only when all nodes support it. Until then its
+snapshots are readable by every peer and it can be downgraded. Afterwards the cluster rejects older versions (`levels`),
+and they refuse to open the image.
 
-The first flush in the second form writes all keys. Since each generation has another number there, the records of the
-first form are dropped after it like those of a database that was emptied, and the power may fail at any instant.
+The first flush in the new format rewrites all keys. Generation numbers differ between the formats, so the old records
+are then dropped like those of an emptied database, which is crash-safe at every point.
 
-The form is each replica's own business: others may flush later, and nothing that is replicated depends on it.
+Each replica switches on its own schedule. No replicated state depends on the format.
 """
 
 from __future__ import annotations
 
 SLOTS_BIT = 1 << 30
-"""This bit of a generation is inverted where a slot follows. It is 0 for every database, and 1 for the receipts."""
+"""This generation bit is flipped if a slot follows. Before that it is set only for the idempotency database."""
 
 
 def in_image(generation: int, *, has_slots: bool) -> int:
-    """The number that a generation has in the image."""
+    """A generation's number as stored in the image."""
     return generation ^ SLOTS_BIT if has_slots else generation
 
 
 def prefix_of(generation: int, *, has_slots: bool) -> bytes:
-    """What the image's keys of a generation begin with."""
+    """The image key prefix of a generation."""
     return in_image(generation, has_slots=has_slots).to_bytes(4, "big")
 
 
 def key_of(image_key: bytes, *, has_slots: bool) -> bytes:
-    """A key's own name.
+    r"""Extract the user key from an image key.
 
-    >>> key_of(b"\\0\\0\\0\\0name", has_slots=False), key_of(b"\\x40\\0\\0\\0\\x16\\xa6name", has_slots=True)
+    >>> key_of(b"\0\0\0\0name", has_slots=False), key_of(b"\x40\0\0\0\x16\xa6name", has_slots=True)
     (b'name', b'name')
     """
     return image_key[6 if has_slots else 4 :]
 
 
 def slot_of(image_key: bytes) -> int:
-    """The slot in an image key of the form that has one."""
+    """Extract the slot from an image key that includes one."""
     return int.from_bytes(image_key[4:6], "big")

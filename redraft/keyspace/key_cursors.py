@@ -2,7 +2,7 @@
 
 The only position in key order that survives writes is the last key returned, and a key does not fit into a 64-bit
 cursor. So the node keeps the key and gives the client a random number. An unknown cursor restarts the scan, which
-repeats keys but misses none. The default order (`key_places`) needs no such state.
+repeats keys but misses none. The default order (`scan_index`) needs no such state.
 """
 
 from __future__ import annotations

@@ -1,15 +1,14 @@
-"""The keys of a database in order, sorted when somebody asks or when there is time.
+"""A lazily sorted index of a database's keys, organized like a log-structured merge tree.
 
-Theory. Adding a key to a `SortedList` of a million costs 2 µs and more, nearly all of it cache misses, and most keys
-are never asked for in order before they have long been written. So a new key is first put into `fresh`, a dict; a
-thousand of them are sorted into a *run* (0.3 µs a key); eight runs are merged into one (0.1 µs a key, since sorting
-finds what is sorted already); and when there is nothing else to do, runs are moved into the sorted list in slices: a
-longer run in half the time, since keys that stand side by side there share the cache. A scan merges the sorted list
-with whatever runs there are. It is the idea of a log-structured merge tree.
+Inserting into a `SortedList` of a million keys costs at least 2 µs, mostly in cache misses, and the order is rarely
+needed soon after a write. New keys therefore go into the dict `_fresh`. Every thousand are sorted into a *run* (0.3 µs
+per key), and eight runs are merged into one (0.1 µs per key, since the sort detects sorted input). Idle time moves runs
+into the sorted list incrementally; cache locality makes that twice as fast for long runs. A scan merges the sorted list
+with the remaining runs.
 
-A key that is deleted while it stands in a run stays there and is noted in `gone`.
+Deleting a key that is in a run only adds a tombstone to `_gone`.
 
-Invariants (`check`): each key stands in exactly one of `settled`, one run and `fresh`; `gone` holds keys of runs only.
+Invariants (`check`): each key is in exactly one of `_settled`, one run and `_fresh`; `_gone` has only keys of runs.
 """
 
 from __future__ import annotations
@@ -24,22 +23,22 @@ from typing import Any
 from sortedcontainers import SortedList
 
 RUN_KEYS = 1024
-"""Keys sorted at once: a third of a millisecond."""
+"""Keys per sorted run. Sorting them takes about 0.3 ms."""
 RUNS_MERGED = 8
-"""Runs that are merged into one, which takes a millisecond; longer ones are not merged again."""
+"""The number of runs merged at once, in about 1 ms. Merged runs are not merged again."""
 SMALL_RUN_KEYS = 64
-"""Up to so many fresh keys go straight into the sorted list when somebody asks for order."""
+"""A run of at most this many keys goes directly into the sorted list."""
 MAX_RUNS = 128
-"""Runs that may wait to be settled: beyond, each new run settles twice as many keys as it has."""
+"""Beyond this many pending runs, each new run moves twice its length into the sorted list."""
 
 SLICES = 128
-"""Many keys are sorted in so many slices, each in a call of its own: no other thread runs during one."""
+"""The number of calls that a large sort is split into, because each call holds the GIL."""
 
 _ABSENT = object()
 
 
 def sorted_in_slices(keys: list[bytes]) -> list[bytes]:
-    """As `sorted`, in calls that are short enough for other threads to go on: 5 ms with a million keys.
+    """Like `sorted`, but holds the GIL only briefly: 5 ms at a time for a million keys.
 
     >>> keys = [b"%04d" % (number * 7 % 10000) for number in range(10000)]
     >>> sorted_in_slices(keys) == sorted(keys)
@@ -62,8 +61,8 @@ def sorted_in_slices(keys: list[bytes]) -> list[bytes]:
 
 
 def _settled(keys: list[bytes]) -> SortedList[bytes]:
-    """A SortedList of keys that are in order. It would sort them again, in one call: 0.1 s and more for a million, in
-    which no other thread runs."""
+    """Build a SortedList from sorted keys. Its constructor would sort them again, holding the GIL for at least 0.1 s
+    per million keys."""
     settled: Any = SortedList()
     length = settled._load
     settled._lists += [keys[first : first + length] for first in range(0, len(keys), length)]
@@ -73,7 +72,7 @@ def _settled(keys: list[bytes]) -> SortedList[bytes]:
 
 
 class KeyOrder:
-    """An ordered set of byte strings, made for many additions and few scans.
+    """An ordered set of byte strings, optimized for frequent inserts and rare scans.
 
     >>> order = KeyOrder([b"a", b"c"])
     >>> order.add(b"b")
@@ -84,22 +83,21 @@ class KeyOrder:
     __slots__ = ("_fresh", "_gone", "_on_run", "_settled", "run_keys", "runs")
 
     def __init__(self, keys: Iterable[bytes] = (), on_run: Callable[[list[bytes]], None] | None = None) -> None:
-        """`keys` are in order. `on_run` is given the keys that are added, a run at a time, so that its work costs
-        little per key."""
+        """`keys` must be sorted. `on_run` receives added keys in batches, to amortize its cost."""
         self._on_run = on_run
         self._settled = _settled(list(keys))
         self.runs: list[list[bytes]] = []
-        """Sorted keys that are to be settled; for reading only."""
+        """Sorted runs not yet merged into the sorted list. Read-only."""
         self._fresh: dict[bytes, None] = {}
         self._gone: set[bytes] = set()
         self.run_keys = RUN_KEYS
-        """So many fresh keys become a run; a trial puts that off, since it will take back what it adds."""
+        """The number of new keys that closes a run. Raised during speculation, whose inserts are rolled back."""
 
     def __len__(self) -> int:
         return len(self._settled) + sum(map(len, self.runs)) + len(self._fresh) - len(self._gone)
 
     def add(self, key: bytes) -> None:
-        """Add a key that is not there; O(1), and a share of a sort."""
+        """Add a new key. O(1) plus amortized sorting."""
         if self._gone and key in self._gone:
             self._gone.remove(key)
             if self._on_run is not None:
@@ -110,10 +108,10 @@ class KeyOrder:
             self.close_run()
 
     def add_all(self, keys: list[bytes]) -> None:
-        """Add keys that are not there, each once."""
+        """Add distinct new keys."""
         if self._gone and (back := list(filter(self._gone.__contains__, keys))):
             keys = list(filterfalse(self._gone.__contains__, keys))
-            for key in back:  # one by one: a set copies itself after much of it went by difference_update
+            for key in back:  # difference_update would rebuild the whole set after many removals
                 self._gone.remove(key)
             if self._on_run is not None:
                 self._on_run(back)
@@ -122,7 +120,7 @@ class KeyOrder:
             self.close_run()
 
     def discard(self, key: bytes) -> None:
-        """Remove a key that is there; O(log n)."""
+        """Remove an existing key. O(log n)."""
         if self._fresh.pop(key, _ABSENT) is not _ABSENT:
             return
         if not self.runs:
@@ -134,7 +132,7 @@ class KeyOrder:
             self._gone.add(key)
 
     def keys_from(self, start: bytes, *, after: bool = False) -> Iterator[bytes]:
-        """The keys in ascending order from `start` on (`after`: without `start` itself), while nothing is changed."""
+        """Iterate in ascending order from `start` (exclusive if `after`). Any change invalidates the iterator."""
         self.close_run()
         settled = self._settled.irange(start, inclusive=(not after, True))
         if not self.runs:
@@ -145,8 +143,8 @@ class KeyOrder:
         return (key for key in heapq.merge(settled, *runs) if key not in gone)
 
     def maybe_range(self, start: bytes, end: bytes | None, limit: int) -> list[bytes] | None:
-        """The keys from `start` up to `end` (None: all that follow) in order, if they are no more than `limit`; keys
-        that were deleted a moment ago may count."""
+        """The sorted keys in [`start`, `end`), or None if there are more than `limit`. An `end` of None is unbounded.
+        Recently deleted keys may count toward the limit."""
         self.close_run()
         found = list(islice(self._settled.irange(start, end, inclusive=(True, False)), limit + 1))
         for run in self.runs:
@@ -162,8 +160,10 @@ class KeyOrder:
         return found
 
     def matching(self, start: bytes, end: bytes | None, matches: Callable[[bytes], object]) -> list[bytes]:
-        """The keys from `start` up to `end` (None: all that follow) that match, in order. Only those are put in order:
-        to merge a million keys in 128 runs takes 2 s, to look at them 0.3."""
+        """The sorted matching keys in [`start`, `end`). An `end` of None is unbounded.
+
+        Only the matches are sorted: merging a million keys from 128 runs takes 2 s, filtering them 0.3 s.
+        """
         self.close_run()
         parts = [self._settled.irange(start, end, inclusive=(True, False))]
         for run in self.runs:
@@ -174,16 +174,16 @@ class KeyOrder:
         return found
 
     def some(self, count: int) -> list[bytes]:
-        """About so many keys from all over the order; among them may be some that were deleted a moment ago."""
+        """An evenly spaced sample of about `count` keys, which may include recently deleted ones."""
         step = max(1, len(self) // count)
         found = [key for part in (self._settled, *self.runs) for key in part[::step]]
         return found + list(islice(self._fresh, 0, None, step))
 
     def random(self, random: Random) -> bytes:
-        """A key drawn uniformly. Raises IndexError when there is none."""
+        """A uniformly random key. Raises IndexError if the index is empty."""
         self.close_run()
         if not len(self):
-            raise IndexError("there is no key")
+            raise IndexError("the key index is empty")
         parts = [self._settled, *self.runs]
         while True:
             position = random.randrange(sum(map(len, parts)))
@@ -196,7 +196,7 @@ class KeyOrder:
                 return key
 
     def settle(self, keys: int) -> None:
-        """Move about so many keys from the runs into the sorted list; a few microseconds each."""
+        """Move about `keys` keys from the runs into the sorted list, at a few microseconds each."""
         gone = self._gone
         settled = self._settled
         while self.runs and keys > 0:
@@ -213,8 +213,8 @@ class KeyOrder:
                 self.runs.pop()
 
     def release(self, keys: int) -> int:
-        """Forget about so many keys of a set that nobody needs any more; return their number. From then on `len` counts
-        deleted keys that still stand in a run too."""
+        """Free about `keys` keys of a discarded index and return the count. Afterwards `len` includes deleted keys that
+        remain in a run."""
         self._gone.clear()
         for part in (*self.runs, self._settled):
             if len(part):
@@ -227,7 +227,7 @@ class KeyOrder:
         return max(taken, 1)
 
     def close_run(self) -> None:
-        """Make a run of the keys that were added last."""
+        """Sort the newly added keys into a run."""
         fresh = self._fresh
         if not fresh:
             return

@@ -1,19 +1,16 @@
-"""A shard's whole keyspace: its numbered databases and what the image must know about them.
+"""A shard's keyspace: its numbered databases and their metadata in the image.
 
-Theory: FLUSHDB, FLUSHALL and SWAPDB must not walk millions of keys, neither in memory nor on disk. A database is an
-object with a *generation*, and the image's keys begin with that generation (`image_keys`). Emptying a database makes a
-new object with the next generation; the image's meta record names the generation of each number, and records of any
-other generation are garbage that is dropped later. The old object is freed a slice a tick. (The design has the
-database's number as the first byte; the generation makes the two commands O(1).)
+FLUSHDB, FLUSHALL and SWAPDB are O(1) in memory and on disk, because image keys are prefixed with a database's
+*generation* instead of its number (`image_keys`). Emptying a database creates a new object with the next generation,
+and the old object is freed incrementally. The image's meta record maps numbers to generations; records of any other
+generation are garbage and are dropped later.
 
-Every number has its generation from the start, but the object is made when a command first uses it (`database`): most
-clients use database 0 only. A read makes it too, so replicas may differ in which empty databases they have made, and
-nothing that is replicated may depend on that.
+Every database has a generation from the start, but its object is created on first use (`database`), since most clients
+use only database 0. Reads create it too, so replicas may differ in which empty databases exist. Replicated state must
+not depend on that.
 
-Invariants: generations are unique and only grow; every replica gives the same ones, since they come from the log. A
-database that is not made is empty, and the image has no key of its generation.
-
-The file is long because whatever concerns all databases of a shard at once is here, each in a few lines.
+Invariants: generations are unique, increasing, and identical on all replicas because they derive from the log. A
+database without an object is empty and has no keys in the image.
 """
 
 from __future__ import annotations
@@ -45,60 +42,60 @@ from redraft.values.thresholds import Thresholds
 from redraft.values.value import AnyValue
 
 FIRST_LIMIT = 16
-"""Databases of a keyspace to which no log entry has been applied; part of what every replica must agree on."""
+"""The database count before any log entry is applied. All replicas must agree on it."""
 
 
 class KeyspaceMeta(msgspec.Struct, frozen=True, array_like=True):
-    """What the image records about the keyspace beside its keys."""
+    """Keyspace metadata stored in the image."""
 
     generations: list[int]
     """The generation of each database, by number."""
     next_generation: int
     limit: int
-    """Databases that commands may name."""
+    """The number of databases that commands can access."""
     waiters: list[Waiter] = []
     """The blocked commands, in order of arrival."""
     thresholds: Thresholds = thresholds.DEFAULT
     library: LibrarySnapshot = library.EMPTY
     has_slots: bool = False
-    """Whether the image's keys have their slots before them (see `image_keys`). This is not replicated."""
+    """Whether image keys include the slot (see `image_keys`). Not replicated."""
     ownership: Ownership | None = None
 
     def image_generations(self) -> set[int]:
-        """The numbers that the image has for the generations of the databases, and for that of the receipts."""
+        """The on-disk generation numbers of all databases, including the idempotency database."""
         return {in_image(each, has_slots=self.has_slots) for each in (*self.generations, idempotency.GENERATION)}
 
     def numbers(self) -> dict[bytes, int]:
-        """The number of each database, by what its keys begin with in the image."""
+        """Database numbers by image key prefix."""
         return {prefix_of(each, has_slots=self.has_slots): number for number, each in enumerate(self.generations)}
 
     def prefixes(self) -> set[bytes]:
-        """What the image's keys begin with, but for garbage."""
+        """The key prefixes of the image's live records."""
         return {generation.to_bytes(4, "big") for generation in self.image_generations()}
 
 
 class Observer(Protocol):
-    """An observer is told of what is about to change."""
+    """Receives a callback before each change to the keyspace."""
 
     def on_write(self, database: Database, key: bytes, told: bool) -> None:
-        """A key is about to be written; `told`: clients that watch it are to see that (see `Database.on_change`)."""
+        """Called before a key is written. `told` says whether to signal its watchers (see `Database.on_change`)."""
 
     def on_replace(self, number: int) -> None:
-        """A database is about to lose all its keys, or to get another's."""
+        """Called before a database is emptied or swapped."""
 
 
 class Trial(Protocol):
-    """A trial puts back all that changes while it lasts (`keyspace.undo_log`)."""
+    """The undo log of a speculative execution (`keyspace.undo_log`)."""
 
     def on_made(self, database: Database) -> None:
-        """The keyspace has made a database for its first use."""
+        """Called when a database is created on first use."""
 
 
 class Keyspace:
     """The databases of one shard.
 
-    `limit` is how many of them commands may name. It belongs to the replicated state and is changed through the log
-    (`set_limit`), because MOVE must end the same way when the log is replayed under another configuration.
+    `limit` is the number of databases that commands can access. It is replicated state and changes through the log
+    (`set_limit`), because MOVE must give the same result when the log is replayed under a different configuration.
     """
 
     __slots__ = (
@@ -109,66 +106,66 @@ class Keyspace:
 
     def __init__(self, database_count: int = FIRST_LIMIT) -> None:
         self.graveyard = Graveyard()
-        """Large things that nothing refers to any more, to be freed by `bury`."""
+        """Large discarded objects, freed incrementally by `bury`."""
         self._abandoned: list[Database] = []
         """Databases to be freed once their flush has written them."""
         self.generations = list(range(database_count))
-        """The generation of each database, made or not, by number."""
+        """The generation of each database by number, including databases not created yet."""
         self.databases = {0: Database(0, self.graveyard)}
-        """The databases that are made, by number and in that order; `database` finds any. Database 0 is always among
-        them, since every context begins with it selected."""
+        """The databases created so far, sorted by number; `database` creates others. Database 0 always exists, because
+        every context starts with it selected."""
         self.receipts = Database(idempotency.GENERATION, self.graveyard)
-        """The answers that named writes were given (see `keyspace.idempotency`); no client can select it."""
+        """The internal database of idempotency records (see `keyspace.idempotency`)."""
         self.limit = database_count
         self.thresholds = thresholds.DEFAULT
-        """Where the larger encodings of collections begin, as the log says."""
+        """The replicated size limits of the compact collection encodings."""
         self._next_generation = database_count
         self.library = Library()
-        """The scripts and functions that every replica knows."""
+        """The replicated scripts and functions."""
         self.has_slots = False
-        """Whether the image's keys have their slots before them."""
+        """Whether image keys include the slot."""
         self.ownership: Ownership | None = None
-        """Which slots are here; None where the shard has taken part in no move, and has those that it began with."""
+        """Slot ownership. None until the shard's first migration, while it still owns its initial slots."""
         self.at_hand = AtHand()
-        """Keys that the log is about to bring, and that this node has in another shard. This is not replicated."""
+        """Migration payloads built from another shard on this node, for upcoming log entries. Not replicated."""
         self.brought_bytes = 0
-        """Bytes that a move which is not over has brought since the last flush began. They make no flush due."""
+        """Bytes imported by unfinished migrations since the last flush started. They do not trigger a flush."""
         self.migrations = MigrationLedger()
         self.waiters = Waiters()
         self.observers: list[Observer] = []
-        """Who is called before each change (see `observe`)."""
+        """The observers called before each change (see `observe`)."""
         self.trial: Trial | None = None
-        """The trial under way: meanwhile no observer is called, but one may stop observing."""
+        """The undo log of the running speculation. While it is set, observers are not called but may unregister."""
         self._on_change: Callable[[Database, bytes, bool], None] | None = None
-        """What every database calls just before each write: all observers, and `waiters` while there are any."""
+        """The pre-write hook of every database. It notifies the observers and any `waiters`."""
 
-    # Who is told of changes.
+    # Change notification.
 
     def observe(self, observer: Observer) -> None:
-        """Have an observer called from now on."""
+        """Register an observer."""
         self.observers.append(observer)
         self._follow_changes()
 
     def stop_observing(self, observer: Observer) -> None:
-        """Stop calling an observer."""
+        """Unregister an observer."""
         self.observers.remove(observer)
         self._follow_changes()
 
     def add_waiter(self, waiter: Waiter) -> None:
-        """Have a blocked command wait behind all others."""
+        """Queue a blocked command."""
         self.waiters.add(waiter)
         if len(self.waiters) == 1:
             self._follow_changes()
 
     def remove_waiter(self, token: int) -> Waiter | None:
-        """End a wait; None when it has ended already."""
+        """Remove and return a waiter, or None if it is no longer waiting."""
         waiter = self.waiters.remove(token)
         if not self.waiters:
             self._follow_changes()
         return waiter
 
     def adopt_waiters(self, waiters: Waiters) -> None:
-        """Replace all waiters with these (the keyspace was read anew from disk, or a trial begins or ends)."""
+        """Replace all waiters, after a reload from disk or at the start or end of a speculation."""
         self.waiters = waiters
         self._follow_changes()
 
@@ -191,31 +188,30 @@ class Keyspace:
     # Whole databases.
 
     def parts(self) -> list[Database]:
-        """All that the image holds: the databases that are made, and the receipts."""
+        """All created databases, plus the idempotency database."""
         return [*self.databases.values(), self.receipts]
 
     def by_word(self) -> dict[bytes, Database]:
-        """The same, by what a move calls them."""
+        """The same databases as `parts`, keyed by their labels in migration commands."""
         return {b"%d" % number: database for number, database in self.databases.items()} | {RECEIPTS: self.receipts}
 
     def database(self, number: int) -> Database:
-        """The database of that number, which is made now if this is its first use. Raises IndexError where the log
-        has given the number no generation."""
+        """Get a database by number, creating it on first use. Raises IndexError if the number has no generation."""
         database = self.databases.get(number)
         if database is None:
             database = self._new_database(self.generations[number])
-            # A new dict, since a caller may be walking the old one.
+            # Build a new dict, since a caller may be iterating over the old one.
             self.databases = dict(sorted([*self.databases.items(), (number, database)]))
             if self.trial is not None:
                 self.trial.on_made(database)
         return database
 
     def maybe_database(self, number: int) -> Database | None:
-        """As `database`; None where the log has not allowed the number, which a node's settings may not know."""
+        """Like `database`, but None if the number is out of range. The node's settings may allow more than the log."""
         return self.database(number) if 0 <= number < len(self.generations) else None
 
     def number_of(self, database: Database) -> int:
-        """The number that a database has now."""
+        """A database's current number."""
         return self.generations.index(database.generation)
 
     def _new_database(self, generation: int) -> Database:
@@ -224,15 +220,15 @@ class Keyspace:
         return database
 
     def set_limit(self, limit: int) -> None:
-        """Let commands name `limit` databases. Those beyond keep what they hold, for the day when they may be named."""
+        """Set the number of accessible databases. Those beyond it keep their data in case the limit is raised again."""
         while len(self.generations) < limit:
             self.generations.append(self._next_generation)
             self._next_generation += 1
         self.limit = limit
 
     def flush_database(self, number: int) -> None:
-        """Empty a database (FLUSHDB); O(1). One that is empty already keeps its generation, even if this replica has
-        deletions still to flush: a generation may depend on the log only."""
+        """Empty a database (FLUSHDB) in O(1). An empty database keeps its generation even if this replica has unflushed
+        deletions, because generations must depend only on the log."""
         old = self.databases.get(number)
         if old is None or not old.size:
             return
@@ -242,7 +238,7 @@ class Keyspace:
         self._begin_generation(number, self._next_generation)
 
     def _begin_generation(self, number: int, generation: int) -> None:
-        """Put an empty database of a generation that was never used in the place of another."""
+        """Replace a database with an empty one of an unused generation."""
         old, fresh = self.database(number), self._new_database(generation)
         fresh.expired = old.expired
         fresh.changes = old.changes + old.size
@@ -254,8 +250,8 @@ class Keyspace:
             self._abandoned.append(old)
 
     def take_generations(self, generations: list[int]) -> None:
-        """Give the databases the generations that those of another shard have, so that keys from there keep their names
-        in the image. Nothing changes if any key is here, and no generation that was dropped is used again."""
+        """Adopt another shard's generations, so that its keys keep the same image keys here. Does nothing unless all
+        databases are empty, and never reuses a dropped generation."""
         if any(database.size for database in self.databases.values()):
             return
         first_unused = self._next_generation
@@ -272,7 +268,7 @@ class Keyspace:
             self.flush_database(number)
 
     def swap(self, first: int, second: int) -> None:
-        """Exchange two databases (SWAPDB); O(1) but for watched keys."""
+        """Swap two databases (SWAPDB). O(1) apart from watched keys."""
         one, other = self.database(first), self.database(second)
         one.changes += 1
         if first == second:
@@ -287,18 +283,17 @@ class Keyspace:
             observer.on_replace(number)
         self.waiters.touch_database(number)
 
-    # Memory to image, and back.
+    # Flushing and loading.
 
     def begin_flush(self, writer: RecordWriter) -> Flush:
-        """Start a flush of the keyspace as it is now; the meta to record with it is `meta()` of the same moment."""
+        """Start a flush of the current state. The caller must capture `meta()` at the same moment."""
         parts, self.brought_bytes = self.parts(), 0
         for database in parts:
             database.changes = 0
         return Flush(parts, writer, has_slots=self.has_slots)
 
     def put_slots_into_image(self, *, is_empty: bool) -> None:
-        """Have the image's keys begin with their slots from the next flush on. It writes all keys if the image has some
-        without."""
+        """Switch to slot-prefixed image keys at the next flush, which rewrites all keys unless the image is empty."""
         if self.has_slots:
             return
         self.has_slots = True
@@ -306,7 +301,7 @@ class Keyspace:
             self.dirty_all()
 
     def dirty_all(self) -> None:
-        """Have the next flush write all keys, for an image that has none of the earlier records."""
+        """Mark every key dirty, to rebuild the image."""
         for database in self.parts():
             database.dirty_all()
 
@@ -319,7 +314,7 @@ class Keyspace:
         return sum(len(database.dirty) + len(database.dirty_strings) for database in self.parts())
 
     def meta(self) -> KeyspaceMeta:
-        """What the image must record beside the keys."""
+        """The metadata to store in the image."""
         generations = self.generations.copy()
         waiters = self.waiters.replicated()
         return KeyspaceMeta(
@@ -336,10 +331,10 @@ class Keyspace:
         progress_keys: int = 100_000,
         on_garbage: Callable[[int], None] | None = None,
     ) -> Keyspace:
-        """The keyspace of an image's records, which come in the order of their keys.
+        """Load a keyspace from an image's records, which must be sorted by key.
 
-        `progress(keys so far)` is called every `progress_keys` keys. Records of generations that `meta` does not name
-        are passed by, and `on_garbage` is told each such generation. Raises DamagedDataError.
+        `progress` receives the running key count every `progress_keys` keys. Generations not listed in `meta` are
+        skipped and reported to `on_garbage`. Raises DamagedDataError.
         """
         keyspace = cls(len(meta.generations))
         keyspace._next_generation = meta.next_generation
@@ -352,7 +347,7 @@ class Keyspace:
         keyspace.databases = {0: Database(meta.generations[0], keyspace.graveyard)}
         numbers, of_receipts = meta.numbers(), prefix_of(idempotency.GENERATION, has_slots=meta.has_slots)
         if len(numbers) < len(meta.generations) or of_receipts in numbers:
-            raise DamagedDataError("two databases of the image have one generation")
+            raise DamagedDataError("two databases in the image have the same generation")
         for waiter in meta.waiters:
             keyspace.waiters.add(waiter)
         loaded = 0
@@ -380,15 +375,18 @@ class Keyspace:
         keyspace._follow_changes()
         return keyspace
 
-    # Slots that come and go (see `keyspace.ownership`).
+    # Slot migration (see `keyspace.ownership`).
 
     def hidden(self) -> frozenset[int]:
-        """Slots whose keys are here, and are not this shard's."""
+        """The slots that this shard stores keys for but does not own."""
         return frozenset() if self.ownership is None else self.ownership.hidden
 
     def count_visible(self, database: Database, *, is_exact: bool = True) -> int:
-        """How many keys of a database are not hidden, due ones included. Unless it `is_exact`, the answer includes the
-        hidden ones while it would hold the node up to count them, as after a start in the middle of a move."""
+        """The number of keys outside hidden slots, including expired ones.
+
+        Without `is_exact`, hidden keys are included as long as counting them would stall the node, for example after a
+        restart during a migration.
+        """
         hidden = self.hidden()
         if not (hidden and database.size) or (not is_exact and database.count_slots(COUNTED_KEYS)):
             return database.size
@@ -396,7 +394,7 @@ class Keyspace:
         return database.size - sum(map(counts.__getitem__, counts.keys() & hidden))
 
     def delete_slots(self, slots: SlotRanges, limit: int) -> int:
-        """Delete the first `limit` keys of some slots, the same on every replica; how many there were."""
+        """Delete the first `limit` keys of `slots`, in a deterministic order. Returns the count."""
         deleted = 0
         for first, last in slots:
             for database in self.parts():
@@ -409,19 +407,19 @@ class Keyspace:
     # Freeing.
 
     def end_flush(self) -> None:
-        """The flush under way is not wanted any more."""
+        """Cancel the running flush."""
         for database in (*self.parts(), *self._abandoned):
             database.flushing = None
 
     def inherit(self, old: Keyspace) -> None:
-        """Free the keyspace that this one has replaced, in slices, and go on with what was counted there."""
+        """Take over the statistics of the keyspace that this one replaces, and queue its data for lazy freeing."""
         self.databases[0].expired += old.statistics()["expired"]
         for database in (*old.parts(), *old._abandoned):
             database.abandon()
         self.graveyard.inherit(old.graveyard)
 
     def bury(self, members: int) -> None:
-        """Free about `members` members of what nobody needs any more."""
+        """Free about `members` elements of discarded objects."""
         if self._abandoned:
             for database in self._abandoned:
                 if database.flushing is None:
@@ -429,19 +427,18 @@ class Keyspace:
             self._abandoned = [database for database in self._abandoned if database.flushing is not None]
         self.graveyard.bury(members)
 
-    # Order.
+    # Index maintenance.
 
     def has_unsettled(self) -> bool:
-        """Whether there are keys whose place in the order is still to be found (see `keyspace.key_order`), or more
-        values to be counted than are counted at once."""
-        for database in self.databases.values():  # asked twice a tick; a generator would cost twice as much
+        """Whether `settle` has work: keys to index, or more unmeasured values than one memory query measures."""
+        for database in self.databases.values():  # called twice per tick; a generator would double the cost
             if database.order.runs or len(database.footprint.uncounted) > COUNTED_AT_ONCE:
                 return True
         return bool(self.receipts.order.runs)
 
     def settle(self, keys: int) -> None:
-        """Put about so many keys in order: by place first, which is far less work, then by name. When all keys are in
-        order, measure uncounted values."""
+        """Do background work for about `keys` keys: first the scan index, which is much cheaper, then the sorted index,
+        then measuring changed values."""
         for database in self.parts():
             if database.order.runs:
                 if not database.places.settle(keys):
@@ -453,34 +450,34 @@ class Keyspace:
                 return
 
     def prepare_slots(self, keys: int) -> bool:
-        """Find the places of about so many keys before the keys of slots are asked for: a million at once would take
-        half a second. Return whether more are left."""
+        """Index about `keys` keys ahead of lookups by slot; a million at once would take half a second. Returns whether
+        work remains."""
         return any(database.places.prepare(keys) for database in self.parts() if database.size)
 
     def count_slots(self, keys: int) -> bool:
-        """Count about so many keys by slot before that is needed. Return whether more are left."""
+        """Precompute the per-slot counts for about `keys` more keys. Returns whether work remains."""
         return any(database.count_slots(keys) for database in self.databases.values() if database.size)
 
     # Memory.
 
     def memory_bytes(self) -> int:
-        """Bytes that the keys take, estimated (see `keyspace.sizes`)."""
+        """Estimated memory usage of all databases (see `keyspace.sizes`)."""
         found = self.receipts.memory_bytes() if self.receipts.size else 0
-        for database in self.databases.values():  # asked twice a tick; a generator would cost twice as much
+        for database in self.databases.values():  # called twice per tick; a generator would double the cost
             if database.size:
                 found += database.memory_bytes()
         return found
 
     def places_bytes(self) -> int:
-        """The part of `memory_bytes` that the indexes of keys take, without the keys and values themselves."""
+        """The part of `memory_bytes` used by key indexes."""
         return sum(database.places_bytes() for database in self.databases.values() if database.size)
 
     def slot_counts_bytes(self) -> int:
-        """What the counts of keys by slot take, besides `memory_bytes`."""
+        """Memory used by the per-slot counts, which `memory_bytes` excludes."""
         return sum(database.slot_counts_bytes() for database in self.databases.values())
 
     def unwritten_bytes(self) -> int:
-        """The memory that the sets of unflushed keys take, those of a flush under way included; 0 without such keys."""
+        """Memory used by the dirty sets, including those of a running flush; 0 if they are empty."""
         databases = self.parts()
         flushes = [database.flushing for database in databases]
         held = [(database.dirty, database.dirty_strings) for database in databases]
@@ -488,7 +485,7 @@ class Keyspace:
         return sum(sys.getsizeof(each) for both in held for each in both if each)
 
     def shrink(self) -> None:
-        """Give back what containers have kept for keys that are gone."""
+        """Reclaim container capacity left by deleted keys."""
         for database in self.parts():
             database.shrink()
 
@@ -503,7 +500,7 @@ class Keyspace:
         }
 
     def reset_statistics(self) -> None:
-        """Count anew what has expired and what was freed."""
+        """Reset the counters of expired keys and lazily freed objects."""
         self.graveyard.freed_objects = 0
         for database in self.databases.values():
             database.expired = 0

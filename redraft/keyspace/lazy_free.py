@@ -1,10 +1,10 @@
-"""Large things that nothing refers to any more, freed a slice a tick.
+"""Lazy freeing: large discarded objects are freed a little per tick.
 
-Theory: Python frees an object with all that it holds when the last reference goes. For a collection of a million
-members that takes 50 to 300 ms, in which no client would be served. So whatever lets go of something large puts it
-here, and `bury` takes it apart: dicts and sets by their elements, collections and orders by their `release`.
+Python frees an object and its contents as soon as the last reference is dropped. For a collection of a million members
+that would block clients for 50 to 300 ms. Large objects are queued here instead, and `bury` empties them incrementally:
+dicts and sets by popping elements, collections and indexes through their `release` method.
 
-Invariant: nobody else reads or changes what is here.
+Invariant: no other code reads or modifies a queued object.
 """
 
 from __future__ import annotations
@@ -18,47 +18,46 @@ from redraft.values.stream import Stream
 from redraft.values.value import AnyValue
 
 LARGE_MEMBERS = 10_000
-"""A collection with more members than this is freed in slices."""
+"""Collections with more members than this are freed incrementally."""
 MANY_PIECES = 64
-"""Redis frees a value in the background if it has more pieces (lazyfree.c)."""
+"""Redis frees a value in the background if it has more allocations than this (lazyfree.c)."""
 LIST_NODE_BYTES = 8192
 
 
 class Graveyard:
-    """What is to be freed; the last to come goes first."""
+    """Objects waiting to be freed, newest first."""
 
     __slots__ = ("_dead", "freed_objects", "pending_objects")
 
     def __init__(self) -> None:
         self._dead: list[tuple[Any, int]] = []
-        """What is to be freed, and as how many objects it, or each of its elements, counts."""
+        """Each pending object, with its weight in the statistics (per element for a dict)."""
         self.pending_objects = 0
         """Values, and keys of emptied databases, that are still to be freed."""
         self.freed_objects = 0
-        """How many were freed since the last CONFIG RESETSTAT."""
+        """Objects freed since the last CONFIG RESETSTAT."""
 
     def __len__(self) -> int:
         return len(self._dead)
 
     def retire(self, value: Any, *, objects: int = 1) -> None:
-        """Let go of a key's value; a small one is freed with the caller's reference."""
+        """Queue a discarded value if it is large. A small one is freed when the caller drops its reference."""
         if hasattr(value, "release") and len(value) > LARGE_MEMBERS:
             self._dead.append((value, objects))
             self.pending_objects += objects
 
     def on_unlinked(self, value: AnyValue) -> None:
-        """UNLINK lets go of a value: it counts as Redis counts it, also where it is too small to be freed in slices."""
+        """Count an UNLINKed value as lazily freed if Redis would, even though it is too small to be queued here."""
         self.freed_objects += _pieces(value) > MANY_PIECES and len(value) <= LARGE_MEMBERS
 
     def take_in(self, segments: list[dict[bytes, Any]], *parts: Any) -> None:
-        """Let go of a database's keys with their values, and of the dicts, sets and whatever has a `release` beside
-        them, of any size."""
+        """Queue a database's segments and auxiliary containers (dicts, sets, objects with `release`), of any size."""
         self._dead += [(segment, 1) for segment in segments]
         self._dead += [(part, 0) for part in parts]
         self.pending_objects += sum(map(len, segments))
 
     def inherit(self, other: Graveyard) -> None:
-        """Take over everything that another graveyard has still to free."""
+        """Take over the pending objects and counters of another queue."""
         self._dead += other._dead
         self.pending_objects += other.pending_objects
         self.freed_objects += other.freed_objects
@@ -91,7 +90,7 @@ class Graveyard:
 
 
 def _pieces(value: AnyValue) -> int:
-    """How many pieces of memory Redis has a value in."""
+    """The number of allocations that Redis would use for a value."""
     if isinstance(value, (bytes, bytearray)):
         return 1
     if isinstance(value, Stream):

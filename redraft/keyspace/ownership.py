@@ -1,18 +1,18 @@
-"""Which slots a shard owns, and which are on their way to it or from it: a part of its replicated state.
+"""Replicated slot ownership: the slots that a shard owns, and those migrating in or out.
 
-Theory. When slots move, two logs decide, and nothing else. At the source an entry *seals* them:
-what stands behind it in that log finds them gone. At the destination, which was brought their keys meanwhile, an entry
-makes it their *owner*. Between the two nobody has them, and commands for them wait. Until the second entry the move may
-still be given up: then the destination *declines* it by an entry of its own, so that a late one cannot make it the
-owner after all, and the source takes its slots back. Each step names its move, and each attempt at bringing the keys
-has a higher number than the last, so that a former leader's commands are recognised as stale.
+Only the two shards' logs decide ownership. An entry at the source *seals* the slots, so later entries there no longer
+see them. Once the keys are copied, an entry at the destination makes it the owner. In between, the slots have no owner
+and commands for them wait.
 
-A shard takes part in its moves in the order of their numbers, one after the other. So when one is over, all before it
-are, and nothing that is said of them counts any more: it comes from a node whose config table is old.
+Until that second entry the migration can be aborted. The destination logs that it *declines* the migration, so that a
+delayed entry cannot make it the owner, and the source takes the slots back. Every step carries the migration number,
+and each copy attempt has a higher number than the last, which fences off commands from former leaders.
 
-Keys in slots that the shard does not own are *hidden*: clients neither see nor count them.
+A shard runs its migrations one at a time in numerical order. When one has finished, so have all earlier ones, and any
+step that refers to them comes from a node with stale cluster metadata.
 
-A shard that has never taken part in a move has no record of all this, and owns what the config table says.
+Keys in slots that the shard does not own are *hidden*: clients cannot see or count them. A shard that has never taken
+part in a migration has no ownership record, and owns the slots that the cluster metadata assigns to it.
 """
 
 from __future__ import annotations
@@ -33,39 +33,39 @@ STALE = "ERR the move goes on otherwise"
 
 
 class Leaving(msgspec.Struct, frozen=True, array_like=True):
-    """Slots that were taken from the shard."""
+    """The sealed slots of an outgoing migration."""
 
     slots: SlotRanges
     is_given: bool = False
-    """Whether the other shard owns them; else that is not decided."""
+    """Whether the destination has taken ownership. If not, the outcome is undecided."""
 
 
 class Coming(msgspec.Struct, frozen=True, array_like=True):
-    """Slots whose keys are brought to the shard."""
+    """The state of an incoming migration."""
 
     slots: SlotRanges
     attempt: int
     next: int = 0
-    """The number of the next part that is brought; negative once nothing more is taken by this attempt."""
+    """The number of the next expected chunk; negative once this attempt accepts no more."""
     is_owned: bool = False
 
 
 class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
-    """What a shard owns at one point of its log. Each change makes another one."""
+    """A shard's slot ownership at one log index. Immutable: each transition returns a new object."""
 
     slots: SlotRanges
     epoch: int = 1
-    """Rises with each move that is done, like that of the shard's record in the config table."""
+    """Incremented by each completed migration, like the shard's epoch in the cluster metadata."""
     leaving: dict[int, Leaving] = {}
-    """The outgoing moves by number; each stays until all keys of its slots are deleted here."""
+    """Outgoing migrations by number. Each is kept until its keys have been deleted from this shard."""
     coming: dict[int, Coming] = {}
-    """The incoming moves by number; each stays until it is over."""
+    """Incoming migrations by number. Each is kept until it finishes."""
     over: int = 0
-    """The highest number of a move that is over and forgotten here (`forget`); steps up to that number are stale."""
+    """The highest migration number passed to `forget`. Steps of migrations up to this number are stale."""
 
     @cached_property
     def hidden(self) -> frozenset[int]:
-        """Slots that have or may have keys here, and are not the shard's."""
+        """The slots that the shard may store keys for but does not own."""
         return in_ranges(ranges_in(self._hidden_bits()))
 
     def _hidden_bits(self) -> int:
@@ -75,36 +75,34 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @cached_property
     def elsewhere(self) -> frozenset[int]:
-        """The hidden slots that another shard serves to clients: changes of their keys here cause no events."""
+        """The hidden slots that another shard serves. Local changes to their keys emit no events."""
         undecided = [in_ranges(each.slots) for each in self.leaving.values() if not each.is_given]
         return self.hidden.difference(*undecided)
 
     def whole(self) -> SlotRanges:
-        """Slots that have all their keys here: those that the shard owns, and those that were taken from it and are not
-        being deleted yet."""
+        """The slots whose data is complete here: owned slots, and sealed slots whose deletion has not started."""
         left = [each.slots for move, each in self.leaving.items() if move not in self.coming]
         return ranges_of(frozenset().union(*map(in_ranges, (self.slots, *left))))
 
     def owns(self, slot: int) -> bool:
-        """Whether a slot is the shard's."""
+        """Whether the shard owns a slot."""
         return slot in in_ranges(self.slots)
 
     def is_known_by(self, epoch: int) -> bool:
-        """Whether a node that routes by `epoch` knows of all finished moves, and no move away from here is
-        undecided."""
+        """Whether routing by `epoch` is up to date and no outgoing migration is undecided."""
         return epoch >= self.epoch and all(each.is_given for each in self.leaving.values())
 
     # At the source.
 
     def seal(self, move: int, slots: SlotRanges) -> Ownership:
-        """Stop owning the slots of a move. Raises CommandError."""
+        """Give up ownership of a migration's slots. Raises CommandError if the step is stale."""
         if move <= self.over or move in self.leaving or bits_of(slots) & ~bits_of(self.slots):
             raise CommandError(STALE)
         left = ranges_in(bits_of(self.slots) & ~bits_of(slots))
         return structs.replace(self, slots=left, leaving={**self.leaving, move: Leaving(slots)})
 
     def unseal(self, move: int) -> Ownership:
-        """Take back the slots of a move that the destination has declined."""
+        """Take back the slots of a migration that the destination declined."""
         leaving = self.leaving.get(move)
         if leaving is None or leaving.is_given:
             raise CommandError(STALE)
@@ -112,7 +110,7 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return structs.replace(self, slots=slots, leaving=_without(self.leaving, move))
 
     def give(self, move: int) -> Ownership:
-        """Record that the destination now owns the slots of a move."""
+        """Record that the destination now owns a migration's slots."""
         leaving = self.leaving.get(move)
         if leaving is None or leaving.is_given:
             return self
@@ -122,7 +120,7 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
     # At the destination.
 
     def receive(self, move: int, attempt: int, slots: SlotRanges) -> Ownership:
-        """Take parts from now on, of this attempt alone. Raises CommandError."""
+        """Start accepting chunks from this attempt only. Raises CommandError if the step is stale."""
         earlier = self.coming.get(move)
         others = [self.slots, *(each.slots for each in self.leaving.values())]
         others += [each.slots for number, each in self.coming.items() if number != move]
@@ -135,22 +133,22 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return self._with_coming(move, Coming(slots, attempt))
 
     def bring(self, move: int, attempt: int, number: int) -> Ownership:
-        """Take the part of this number. Raises CommandError."""
+        """Accept chunk `number`. Raises CommandError if it is stale or out of order."""
         coming = self.coming.get(move)
         if coming is None or (coming.attempt, coming.next) != (attempt, number):
             raise CommandError(STALE)
         return self._with_coming(move, structs.replace(coming, next=number + 1))
 
     def own(self, move: int) -> Ownership:
-        """Own the slots of a move, whose last part was brought."""
+        """Take ownership of a migration's slots after its last chunk."""
         coming = self.coming[move]
         owned = self._with_coming(move, structs.replace(coming, next=-1, is_owned=True))
         slots = ranges_in(bits_of(self.slots) | bits_of(coming.slots))
         return structs.replace(owned, slots=slots, epoch=self.epoch + 1)
 
     def decline(self, move: int, attempt: int, slots: SlotRanges) -> Ownership:
-        """Take nothing more by this attempt or an earlier one; nothing changes if the slots are owned already. Raises
-        CommandError."""
+        """Reject further chunks from this and earlier attempts, unless the slots are already owned. Raises CommandError
+        if the step is stale."""
         if move <= self.over:
             raise CommandError(STALE)
         coming = self.coming.get(move) or Coming(slots, 0)
@@ -159,29 +157,29 @@ class Ownership(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return self._with_coming(move, structs.replace(coming, attempt=max(coming.attempt, attempt), next=-1))
 
     def after_flush(self) -> Ownership:
-        """FLUSHDB has deleted keys here that a move's source may still have: all attempts must begin anew."""
+        """Invalidate running imports, because FLUSHDB has deleted keys that the source may still have."""
         coming = {move: each if each.is_owned else structs.replace(each, next=-1) for move, each in self.coming.items()}
         return self if coming == self.coming else structs.replace(self, coming=coming)
 
     # At both.
 
     def end(self, move: int) -> Ownership:
-        """The config table says that the move is over. If it was still undecided here, the destination has declined it
-        for good, and this shard takes the slots back."""
+        """Handle the end of a migration in the cluster metadata. If it is still undecided here, the destination has
+        permanently declined it and this shard takes the slots back."""
         leaving = self.leaving.get(move)
         return self if leaving is None or leaving.is_given else self.unseal(move)
 
     def left_by(self, move: int) -> SlotRanges:
-        """The slots whose keys are here because of a move that is over, and of no other."""
+        """The slots that hold leftover keys of this finished migration and belong to no other migration."""
         return ranges_in(self._hidden_bits() & ~self.forget(move)._hidden_bits())
 
     def forget(self, move: int) -> Ownership:
-        """The move is over, and nothing of what it leaves behind is here."""
+        """Drop the record of a finished migration whose leftover keys have been deleted."""
         leaving, coming = _without(self.leaving, move), _without(self.coming, move)
         return structs.replace(self, leaving=leaving, coming=coming, over=max(self.over, move))
 
     def settle(self, move: int, slots: SlotRanges, epoch: int) -> Ownership:
-        """Own exactly these slots, whatever was under way: a recovery has decided so, under the number `move`."""
+        """Own exactly `slots`, overriding running migrations. Ownership recovery logs this under the number `move`."""
         if move <= self.over or move in self.leaving:
             return self
         others = ranges_of(ALL_SLOTS - in_ranges(slots))

@@ -1,27 +1,28 @@
-"""The keys of a database by place, the order in which SCAN walks through them.
+"""The scan index: a database's keys in the order that SCAN returns them.
 
-Theory. A cursor that needs no memory must name a point in an order that no change of other keys moves, and it has 64
-bits, while a key may have 512 MB. So a key's *place* is computed from its name alone: its slot, and within the slot its
-CRC-32. A scan sees the keys in the order of their places, those of one place together, and its cursor is the place
-where it goes on. So each key that is there from the first call to the last is seen; a scan ends, however many keys come
-meanwhile; and a cursor holds on every node, after a restart, and in another database that SWAPDB brings in. Since the
-slot comes first, the keys of a slot stand together.
+A stateless cursor must identify a point in an order that is stable under writes, and must fit in 64 bits although a key
+can be 512 MB long. A key's *scan position* therefore depends only on its name: its slot, then its CRC-32. A scan
+returns keys by position, never splits a position across calls, and uses the next position as its cursor. As a result:
 
-Places are not kept, which would take 40 bytes a key: keys with near places stand in one list, and a list is put in
-order when a scan comes to it, and stays so until a key is added. A database begins with one list; beyond
-`ONE_LIST_KEYS` it has one for every four slots. Where keys with one hash tag crowd into a slot, the list is divided
-once more, by the CRC. That takes 8 to 10 bytes a key.
+* Every key that exists throughout a scan is returned.
+* A scan terminates however many keys are added.
+* A cursor is valid on every node, after a restart and after SWAPDB.
+* The keys of a slot are contiguous.
 
-New keys come a thousand at a time (see `keyspace.key_order`). To deal them out takes half a microsecond each, nearly
-all of it cache misses, and many databases are never scanned. So they wait until there is time, or until somebody scans.
-That scan is answered "nothing yet, go on here" while more keys wait than one call may deal out; and from then on the
-new keys of this database wait no more. So each call brings a scan nearer to its end, whatever is written meanwhile.
+Storing positions would cost 40 bytes per key. Instead, keys with nearby positions share a bucket, which is sorted when
+a scan reaches it and stays sorted until a key is added. A database starts with one bucket, and has one per four slots
+above `ONE_LIST_KEYS` keys. A bucket overfilled by a hash tag is subdivided by CRC. This costs 8 to 10 bytes per key.
 
-A key that is deleted stays in its list until a scan comes there, or until what was deleted is half as much as what is
-there: from then on each thousand deletions pay for a look through some of the lists.
+New keys arrive in batches of a thousand (`keyspace.key_order`). Bucketing costs 0.5 µs per key, mostly in cache misses,
+and many databases are never scanned, so it is deferred until idle time or the first scan. That scan gets empty pages
+until the backlog is cleared, and from then on new keys are bucketed immediately. Every call thus makes progress under
+any write load.
 
-Invariants (`check`): each live key that was added stands in the list of its place; keys that are deleted, or stand
-there twice, may be there as well.
+A deleted key stays in its bucket until a scan reaches it, or until stale entries amount to half of the live keys. From
+then on, every thousand deletions trigger a sweep of some buckets.
+
+Invariant (`check`): each live key that was added is pending or in the bucket for its position. Buckets may also contain
+deleted keys and duplicates.
 """
 
 from __future__ import annotations
@@ -41,40 +42,40 @@ from redraft.slots import key_slot, may_have_tags
 
 CRC_BITS = 32
 PLACES = SLOT_COUNT << CRC_BITS
-"""Places are numbers below this. (It is below 2**53, since some clients read a cursor as a double.)"""
+"""The exclusive upper bound of scan positions. It is below 2**53 because some clients parse cursors as doubles."""
 FIRST_PLACE = 1
-"""No key has a lower place. As a cursor it begins a scan in this order, whatever `scan-order` is."""
+"""The lowest scan position. As a cursor, it starts a scan in slot order regardless of `scan-order`."""
 ONE_LIST_KEYS = 1024
-"""Up to here a database has one list: half a millisecond to put in order."""
+"""A database with at most this many keys has a single bucket, which sorts in 0.5 ms."""
 SLOTS_A_LIST = 4
 LIST_SHIFT = CRC_BITS + 2
-"""What a place is shifted by to name its list."""
+"""The right shift from a scan position to its bucket number."""
 CROWDED_KEYS = 4096
-"""A list with more keys than this is divided: it would take 3 ms to put it in order, and takes as long to divide."""
+"""A bucket with more keys than this is subdivided. Sorting it would take 3 ms, as does subdividing it."""
 PART_SHIFT = CRC_BITS - 8
 PARTS = SLOTS_A_LIST << 8
-"""A crowded list is divided by slot and by the first 8 bits of the CRC."""
+"""An overfull bucket is subdivided by slot and by the top 8 bits of the CRC."""
 DEALT_KEYS = 4096
-"""Waiting keys that one call of a scan deals out, in 2 ms."""
+"""The number of pending keys that one SCAN call indexes, in 2 ms."""
 HANDFUL = 64
-"""About so many keys of a range are handed out at once. Whoever needs only the first few pays for no more."""
+"""The approximate batch size of range iteration. It is small because callers may need only the first few keys."""
 DELETIONS_A_SWEEP = 1024
 SWEPT_KEYS = 4096
-"""Keys that a sweep looks at, half a millisecond; and deleted keys that may stay where they are for good."""
+"""The number of keys that one sweep checks (0.5 ms), and also the number of stale entries that is always tolerated."""
 
 _LIST_OF_CRC = [crc % SLOT_COUNT // SLOTS_A_LIST for crc in range(1 << 16)]
-"""The number of a key's list by the key's CRC-16, of which its slot is the remainder."""
+"""Maps a key's CRC-16, which determines its slot, to its bucket number."""
 _FIRST_PLACE_OF_CRC = list(range(0, PLACES, 1 << CRC_BITS)) * ((1 << 16) // SLOT_COUNT)
-"""The first place of a key's slot, by the same."""
+"""Maps a key's CRC-16 to the first scan position of its slot."""
 
 
 def place_of(key: bytes) -> int:
-    """Where a key stands in the order of a scan; never 0, at which a scan begins and ends."""
+    """A key's scan position. Never 0, the cursor that starts and ends a scan."""
     return key_slot(key) << CRC_BITS | (crc32(key) or 1)
 
 
 def _places_of(keys: list[bytes]) -> list[int]:
-    """The place of each key, in a third of the time if none has a hash tag."""
+    """The scan position of each key. Three times as fast if none has a hash tag."""
     if may_have_tags(keys):
         return list(map(place_of, keys))
     crcs = list(map(crc32, keys))
@@ -84,7 +85,7 @@ def _places_of(keys: list[bytes]) -> list[int]:
 
 
 class KeyPlaces:
-    """Keys by place.
+    """Keys indexed by scan position.
 
     >>> keys = [b"%d" % number for number in range(1000)]
     >>> places = KeyPlaces(lambda keys: list(keys))
@@ -101,38 +102,38 @@ class KeyPlaces:
     )  # fmt: skip
 
     def __init__(self, held: Callable[[Iterable[bytes]], list[bytes]], size: Callable[[], int] = lambda: -1) -> None:
-        """`held` tells which of some keys are there, and `size` how many are there in all, if that is known."""
+        """`held` filters keys down to those that exist. `size` returns the live key count, or -1 if unknown."""
         self._held, self._size = held, size
         self._lists: list[list[bytes]] = [[]]
         self._crowded: dict[int, list[list[bytes]]] = {}
-        """The parts of each list that was divided; what has come since then stands in the list."""
+        """The sub-buckets of each subdivided bucket. Keys added since the subdivision are in the bucket itself."""
         self._entries = 0
-        """Keys in all lists, and waiting, with those that are deleted or stand there twice."""
+        """The number of indexed and pending keys, including deleted keys and duplicates."""
         self._unplaced_runs: list[list[bytes]] = []
         self._scanned = False
-        """Whether somebody has scanned or asked for slots: new keys are then dealt out at once."""
+        """Whether the index has been queried. If so, new keys are indexed immediately."""
         self._ordered: list[bytes] | None = None
-        """The list that was put in order last."""
+        """The most recently sorted bucket."""
         self._ordered_places: list[int] = []
-        """The places of its keys. While there are as many as keys, none was added, and it still is in order."""
+        """The scan positions of `_ordered`. While the lengths match, no key was added and it is still sorted."""
         self._deleted = 0
-        """Keys that were ever deleted."""
+        """The total number of deletions."""
         self._tidied_at = 0
-        """What `_deleted` was when the list that is in order was last rid of deleted keys."""
+        """The value of `_deleted` when deleted keys were last purged from `_ordered`."""
         self._swept_to = 0
-        """The place where the next sweep begins."""
+        """The scan position at which the next sweep starts."""
 
     def __len__(self) -> int:
         return self._entries
 
     def count_lists(self) -> int:
-        """Into how many lists the keys are divided."""
+        """The number of buckets and sub-buckets."""
         return len(self._lists) + PARTS * len(self._crowded)
 
-    # Changing.
+    # Updates.
 
     def add_all(self, keys: list[bytes]) -> None:
-        """Add keys that were not there, or were deleted since."""
+        """Add new or recreated keys."""
         self._entries += len(keys)
         if self._scanned or len(keys) <= SMALL_RUN_KEYS:
             self._place(keys)
@@ -140,7 +141,7 @@ class KeyPlaces:
             self._unplaced_runs.append(keys)
 
     def load(self, keys: list[bytes]) -> None:
-        """Fill an empty set with keys that come in the order of their slots."""
+        """Fill an empty index with keys sorted by slot."""
         if len(keys) <= ONE_LIST_KEYS:
             self.add_all(keys)
             return
@@ -155,7 +156,7 @@ class KeyPlaces:
                 self._divide(number)
 
     def settle(self, keys: int) -> bool:
-        """Deal out about so many waiting keys, half a microsecond each; return whether any were waiting."""
+        """Index about `keys` pending keys, at 0.5 µs each. Returns whether any were pending."""
         if not self._unplaced_runs:
             return False
         while self._unplaced_runs and keys > 0:
@@ -165,14 +166,13 @@ class KeyPlaces:
         return True
 
     def prepare(self, keys: int) -> bool:
-        """Prepare for requests by slot: new keys wait no more from now on. Deal out about so many waiting keys; return
-        whether others still wait."""
+        """Stop deferring new keys, and index about `keys` pending ones. Returns whether more are pending."""
         self._scanned = True
         self.settle(keys)
         return bool(self._unplaced_runs)
 
     def discard(self, left: int, count: int = 1) -> None:
-        """Take note that so many keys were deleted, and how many are left."""
+        """Record that `count` keys were deleted and `left` remain."""
         self._deleted += count
         if self._deleted % DELETIONS_A_SWEEP < count and self._entries - left > left // 2 + SWEPT_KEYS:
             self._sweep()
@@ -197,13 +197,13 @@ class KeyPlaces:
         lists = list(map(self._lists.__getitem__, numbers))
         deque(map(list.append, lists, keys), maxlen=0)
         if max(map(len, lists), default=0) > CROWDED_KEYS:
-            # The longest first, and few at a time: lists that grow evenly are all crowded at the same moment.
+            # Split only the largest few, because evenly growing buckets all overflow at the same time.
             for number in nlargest(1 + len(keys) // CROWDED_KEYS, {*numbers}, lambda each: len(self._lists[each])):
                 if len(self._lists[number]) > CROWDED_KEYS:
                     self._divide(number)
 
     def _divide(self, number: int) -> None:
-        """Move the keys of a list to its parts."""
+        """Move a bucket's keys into its sub-buckets."""
         crowd = self._lists[number]
         if not self._is_tidy():
             self._tidy(crowd)
@@ -217,15 +217,15 @@ class KeyPlaces:
         crowd.clear()
 
     def _tidy(self, keys: list[bytes]) -> None:
-        """Drop what is deleted from a list, and what stands there twice; what is left is in no order."""
-        held = self._held(dict.fromkeys(reversed(keys)))  # the last to come is the one that the database holds
+        """Purge deleted keys and duplicates from a bucket, leaving it unsorted."""
+        held = self._held(dict.fromkeys(reversed(keys)))  # keep the newest object, which the database shares
         self._entries -= len(keys) - len(held)
         keys[:] = held
         if keys is self._ordered:
             self._ordered = None
 
     def _tidy_ordered(self, keys: list[bytes]) -> None:
-        """Drop what is deleted from the list that is in order. It stays so: a move deletes it a few keys at a time."""
+        """Purge deleted keys from the sorted bucket but keep it sorted: a migration deletes a few keys at a time."""
         held, self._tidied_at = self._held(keys), self._deleted
         if len(held) < len(keys):
             self._ordered_places = list(compress(self._ordered_places, map({*held}.__contains__, keys)))
@@ -249,12 +249,14 @@ class KeyPlaces:
             if looked_at >= SWEPT_KEYS:
                 return
 
-    # Looking.
+    # Queries.
 
     def keys_from(self, place: int, count: int) -> tuple[list[bytes], int]:
-        """`count` keys (at least 1) with a place from `place` on, or some more where several have one place; and the
-        place where to go on, 0 at the end. Among them may be keys that were deleted a moment ago. While too many keys
-        wait to be dealt out, it returns no keys, and the place to ask for again."""
+        """Return `count` keys (at least 1) from a scan position, and the next cursor, which is 0 at the end.
+
+        There may be extra keys that share the last position, and recently deleted keys. While too many keys are
+        pending, the page is empty and the cursor does not advance.
+        """
         self._scanned = True
         if self.settle(DEALT_KEYS) and self._unplaced_runs:
             return [], max(place, 1)
@@ -276,8 +278,8 @@ class KeyPlaces:
         return found, 0
 
     def keys_between(self, first: int, end: int) -> Iterator[tuple[list[int], list[bytes]]]:
-        """The keys with places from `first` up to but not including `end`, in order, a handful at a time: their
-        places, and themselves. Keys of one place come together. Nothing may change meanwhile."""
+        """Yield sorted batches of (positions, keys) for the positions in [`first`, `end`). Keys that share a position
+        are in the same batch. Any change invalidates the iterator."""
         self.settle(self._entries)
         is_tidy = self._is_tidy()
         for list_end, keys in self._lists_from(first):
@@ -293,7 +295,7 @@ class KeyPlaces:
                 return
 
     def _lists_from(self, place: int) -> Iterator[tuple[int, list[bytes]]]:
-        """The lists in order, from the one of `place` on, each with the place where the next one begins."""
+        """Yield (end position, bucket) in order, starting with the bucket that contains `place`."""
         if len(self._lists) == 1:
             yield PLACES, self._lists[0]
             return
@@ -309,26 +311,26 @@ class KeyPlaces:
                 yield part + 1 << PART_SHIFT, parts[part % PARTS]
 
     def _is_tidy(self) -> bool:
-        """Whether no key stands here that is deleted, or stands twice. All live keys must have been added."""
+        """Whether the index is free of deleted keys and duplicates. All live keys must have been added."""
         return self._entries == self._size()
 
     def _in_order(self, keys: list[bytes], *, is_tidy: bool) -> list[int]:
-        """Put a list in order; the places of its keys."""
+        """Sort a bucket and return the scan positions of its keys."""
         if keys is not self._ordered or len(keys) != len(self._ordered_places):
             if not is_tidy:
                 self._tidy(keys)
             places = _places_of(keys)
-            # Floats hold a place exactly, and Python sorts them by a faster comparison than such large integers.
+            # Positions are exact as floats, which Python compares faster than large integers.
             positions = sorted(range(len(keys)), key=list(map(float, places)).__getitem__)
             keys[:] = map(keys.__getitem__, positions)
             self._ordered, self._ordered_places = keys, list(map(places.__getitem__, positions))
             self._tidied_at = self._deleted
         return self._ordered_places
 
-    # The whole.
+    # Freeing and invariants.
 
     def release(self, keys: int) -> int:
-        """Forget about so many keys of a set that nobody needs any more; return their number."""
+        """Free about `keys` keys of a discarded index and return the count."""
         released = 0
         while released < keys and self._entries:
             self._lists += self._unplaced_runs

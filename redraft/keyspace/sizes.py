@@ -1,13 +1,12 @@
-"""What keys and values take in memory: the same figures for MEMORY USAGE, INFO and `maxmemory`.
+"""Memory estimates for keys and values, shared by MEMORY USAGE, INFO and `maxmemory`.
 
-Theory. What a database takes is what its strings and values take (`values.sizes`), and the room in the containers in
-which a key has its places. Strings are counted by their length as they change, which costs next to nothing; what the
-allocator adds to them is sampled once a second. Dicts have up to twice the room that their keys need: they
-tell themselves how much it is. `tests/commands/test_memory_usage.py` holds all of that against what Python allocates,
-and `tests/support/truth.py` against what the process grows by.
+A database's usage is that of its keys and values (`values.sizes`) plus its indexes. String lengths are tracked on every
+change, which is nearly free, and allocator overhead is sampled once per second. Dicts can have twice the capacity they
+need, so their actual size is queried. `tests/commands/test_memory_usage.py` checks the estimates against Python's
+allocations, and `tests/support/truth.py` against the growth of the process.
 
-What this leaves out: transient copies. A key that changed is held for the next flush, and what was let go of until the
-graveyard is empty; neither counts against `maxmemory`, as Redis leaves its buffers for the disk out.
+Transient data, kept for the next flush or waiting to be freed, does not count against `maxmemory`. Redis likewise
+excludes its persistence buffers.
 """
 
 from __future__ import annotations
@@ -18,23 +17,23 @@ from redraft.values.sizes import NUMBER_BYTES, SLOT_BYTES, STRING_BYTES, allocat
 from redraft.values.value import AnyValue
 
 KEY_BYTES = 2 * STRING_BYTES
-"""What every key costs besides the bytes of its name and its string, and besides what the allocator adds."""
+"""Object overhead of a key and its string, excluding allocator overhead."""
 ADDED_BYTES = 16.0
-"""What the allocator adds to a key and its string, if nobody has looked."""
+"""Assumed allocator overhead of a key and its string, until it is sampled."""
 PLACES_BYTES = int(2 * SLOT_BYTES)
-"""A key's places in the order and in the order of scans."""
+"""Size of a key's entries in the sorted index and the scan index."""
 LIST_BYTES = allocated(56) + 8
-"""One of the lists that the order of scans is made of."""
+"""Overhead of one scan index bucket."""
 TABLED_BYTES = 40
-"""A key's place in a dict, on average."""
+"""Average size of a dict entry."""
 DEADLINE_BYTES = allocated(56) + NUMBER_BYTES + int(SLOT_BYTES)
-"""A deadline, a pair of it and the key, and its place in their order."""
+"""Size of a deadline, its (deadline, key) tuple and its entry in the expiry index."""
 COUNTED_AT_ONCE = 256
-"""Collections looked at when somebody asks: about a millisecond."""
+"""The number of collections measured per memory query, in about 1 ms."""
 
 
 def value_bytes(value: AnyValue) -> int:
-    """What a value takes now, besides what `KEY_BYTES` and `added_bytes` have for it."""
+    """A value's current size, excluding the overhead covered by `KEY_BYTES` and `added_bytes`."""
     if isinstance(value, bytes):
         return len(value)
     if isinstance(value, bytearray):
@@ -43,7 +42,7 @@ def value_bytes(value: AnyValue) -> int:
 
 
 def added_bytes(items: Iterable[tuple[bytes, AnyValue]]) -> int:
-    """What allocators add to some keys and their strings."""
+    """Total allocator overhead of the given keys and their strings."""
     found = 0
     for key, value in items:
         found += string_bytes(key) - len(key) - STRING_BYTES
@@ -53,5 +52,5 @@ def added_bytes(items: Iterable[tuple[bytes, AnyValue]]) -> int:
 
 
 def content_bytes(key: bytes, value: AnyValue) -> int:
-    """What a key and its value take, the key's places not included."""
+    """Memory used by a key and its value, excluding index entries."""
     return string_bytes(key) + (string_bytes(value) if isinstance(value, bytes) else value_bytes(value) + STRING_BYTES)

@@ -1,10 +1,10 @@
-"""How many keys each slot of a database has.
+"""Per-slot key counts of a database.
 
-Theory. To count a million keys by slot takes a quarter of a second, and while slots move DBSIZE needs that count each
-time. Most databases never do. So a database is counted when somebody first needs it, a segment at a time
-(`keyspace.database`), and from then on each key that comes or goes is counted.
+Every DBSIZE during a slot migration needs these counts, and computing them takes 250 ms per million keys. Most
+databases never need them, so they are built on first use, one segment at a time (`keyspace.database`), and then updated
+on every insert and delete.
 
-Invariant (`Database.check`): the counts are those of the keys in the segments that were counted, and none is 0.
+Invariant (`Database.check`): the counts match the keys in the counted segments, and none is 0.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from redraft.slots import key_slot, slots_of
 from redraft.values.sizes import NUMBER_BYTES
 
 COUNTED_KEYS = 2048
-"""Keys that are counted in about a millisecond."""
+"""The number of keys that can be counted in about 1 ms."""
 
 
 class SlotCounts:
-    """The counts of one database."""
+    """The per-slot key counts of one database."""
 
     __slots__ = ("_segment_of", "_segments", "by_slot", "counted_segments")
 
@@ -31,7 +31,7 @@ class SlotCounts:
         self.by_slot: Counter[int] = Counter()
 
     def count(self, keys: int) -> bool:
-        """Count about so many more keys; return whether others are left."""
+        """Count about `keys` more keys. Returns whether work remains."""
         while keys > 0 and self.counted_segments < len(self._segments):
             segment = self._segments[self.counted_segments]
             self.by_slot.update(slots_of(segment))
@@ -40,12 +40,12 @@ class SlotCounts:
         return self.counted_segments < len(self._segments)
 
     def add(self, key: bytes, change: int) -> None:
-        """A key has come (1) or gone (-1)."""
+        """Record that a key was added (1) or deleted (-1)."""
         if self._segment_of(key) < self.counted_segments:
             self._change(key_slot(key), change)
 
     def add_all(self, keys: list[bytes], change: int) -> None:
-        """As `add` for each of several keys."""
+        """Batch version of `add`."""
         if self.counted_segments < len(self._segments):
             keys = [key for key in keys if self._segment_of(key) < self.counted_segments]
         if change > 0:
@@ -55,14 +55,14 @@ class SlotCounts:
             self._change(slot, -count)
 
     def add_counted(self, keys: list[bytes], counts: Counter[int]) -> None:
-        """Keys have come, of which each slot has so many."""
+        """Record added keys whose per-slot `counts` are already known."""
         if self.counted_segments < len(self._segments):
             self.add_all(keys, 1)
         else:
             self.by_slot.update(counts)
 
     def memory_bytes(self) -> int:
-        """What the counts take: the dict, and a number for each slot. Most counts are small, and take nothing."""
+        """Memory used by the dict and its slot numbers. Most counts are small integers, which Python shares."""
         return sys.getsizeof(self.by_slot) + NUMBER_BYTES * len(self.by_slot)
 
     def _change(self, slot: int, change: int) -> None:

@@ -1,17 +1,15 @@
-"""A trial: commands are executed on the keyspace, and then everything is as it was.
+"""The undo log that rolls the keyspace back after speculative execution.
 
-Theory. The leader must know what a script does before that can stand in the log, and nothing but the log may change
-its keyspace for good. A copy of the keyspace is out of the question. So a trial works on the keyspace itself, and puts
-aside what it is about to change, by the same call that a flush relies on (`Database.flushing`): each key with its value
-and its deadline, once. A value that may be changed in place is copied then, or notes its changes if it is large
-(`values.change_tracking`).
+The leader must run a script to learn which writes to log, but only the log may change the keyspace permanently. Copying
+the keyspace is too expensive, so speculation runs in place and saves each key's value and deadline before its first
+change, through the same hook as a flush (`Database.flushing`). A mutable value is copied, or has its changes tracked if
+it is large (`values.change_tracking`).
 
-While a trial lasts, nobody hears of it: not the clients that watch keys, nor the flush, nor the graveyard. Those who
-wait for elements are a copy, since a trial may serve them. A database that the trial is the first to use joins it when
-it is made, and is dropped at its end.
+Speculation is invisible to watchers, the flush and lazy freeing. It works on a copy of the waiters, since it may serve
+them. A database first used during speculation is tracked from its creation and dropped on rollback.
 
-Invariant: after `undo` the keyspace has the same keys, values, deadlines, databases, waiters and counts as before, and
-the same keys are dirty. (What a changed collection takes in memory is found out again.)
+Invariant: `undo` restores all keys, values, deadlines, databases, waiters, counters and dirty sets. The memory usage of
+changed collections is measured again.
 """
 
 from __future__ import annotations
@@ -35,7 +33,7 @@ NEVER = 1 << 62
 
 
 class DatabaseTrial:
-    """What a trial has changed in one database; it takes the place of the flush under way."""
+    """The undo log of one database. It temporarily replaces the running flush as the pre-write hook."""
 
     __slots__ = (
         "_changes", "_database", "_dirty", "_dirty_strings", "_expired", "_flushing", "_graveyard", "_originals",
@@ -47,7 +45,7 @@ class DatabaseTrial:
         self._trial = trial
         self._originals = trial.originals
         self.saved: dict[bytes, tuple[AnyValue | None, int | None]] = {}
-        """The value and the deadline of each key that was changed."""
+        """The original value and deadline of each changed key."""
         self._changes, self._expired = database.changes, database.expired
         self._dirty, self._dirty_strings = database.dirty, database.dirty_strings
         self._flushing, self._graveyard = database.flushing, database.graveyard
@@ -57,7 +55,7 @@ class DatabaseTrial:
         database.order.run_keys = NEVER
 
     def save(self, key: bytes) -> None:
-        """Put a key's present state aside; called just before it changes."""
+        """Save a key's current state. Called just before the key changes."""
         self._trial.touches += 1
         if key in self.saved:
             return
@@ -67,17 +65,17 @@ class DatabaseTrial:
         self.saved[key] = value, self._database.deadlines.get(key)
 
     def _keep(self, value: AnyValue) -> None:
-        """Keep the original of a value that may be changed in place: copy it, or have it note its changes."""
+        """Preserve a mutable value by copying it or tracking its changes."""
         if not isinstance(value, bytes) and id(value) not in self._originals:
             self._originals[id(value)] = value, value if change_tracking.maybe_note(value) else value.copy()
 
     def save_all(self, keys: Iterable[bytes]) -> None:
-        """As `save` for each key."""
+        """Batch version of `save`."""
         for key in keys:
             self.save(key)
 
     def undo(self) -> None:
-        """Put everything back."""
+        """Roll back all changes to the keyspace."""
         database = self._database
         if self.saved:
             self._put_back_keys()
@@ -102,7 +100,7 @@ class DatabaseTrial:
         database.on_change = on_change
 
     def _put_back_others(self, strings: dict[bytes, bytes]) -> None:
-        """Put the values back that are no strings, or had a deadline."""
+        """Restore the keys that had a TTL or were not plain strings."""
         database, originals = self._database, self._originals
         for key, (value, deadline_ms) in self.saved.items():
             if key in strings or value is None:
@@ -115,7 +113,7 @@ class DatabaseTrial:
 
 
 class KeyspaceTrial:
-    """A trial on a keyspace, from its making to `undo`."""
+    """Records all changes to a keyspace from construction until `undo`."""
 
     __slots__ = (
         "_abandoned",
@@ -140,14 +138,14 @@ class KeyspaceTrial:
 
     def __init__(self, keyspace: Keyspace) -> None:
         self.graveyard = Graveyard()
-        """Takes what the trial lets go of: it may still be needed."""
+        """Holds values deleted during speculation without freeing them, since the rollback needs them."""
         self.originals: dict[int, tuple[AnyValue, AnyValue]] = {}
-        """The values that may have been changed in place, by identity, each with its copy, or with itself if it
-        notes its changes. A value may have gone to another key by then."""
+        """(value, copy) by object id for values that may have been modified in place. A change-tracked value is its own
+        copy. Keys cannot identify them, because a value may move to another key."""
         self.touches = 0
-        """How often a key was about to be changed."""
+        """The number of pre-write callbacks so far."""
         self.unexecuted: Iterator[Place] = iter(())
-        """The keys of writes that the trial did not need to execute. They are listed only if somebody asks."""
+        """The keys of writes that speculation skipped, evaluated lazily."""
         self._unexecuted: set[Place] = set()
         self._keyspace = keyspace
         self._was_reshaped = False
@@ -162,20 +160,20 @@ class KeyspaceTrial:
         keyspace.trial = self
         keyspace.adopt_waiters(self._waiters.copy())
         self._parts = {database.generation: DatabaseTrial(database, self) for database in keyspace.parts()}
-        """By generation, which a database keeps when it is exchanged."""
+        """Undo logs by database generation, which SWAPDB does not change."""
 
     def on_made(self, database: Database) -> None:
-        """The trial is the first to use a database."""
+        """Start tracking a database created during speculation."""
         self._parts[database.generation] = DatabaseTrial(database, self)
 
     @property
     def is_reshaped(self) -> bool:
-        """Whether databases were emptied or exchanged; the trial does not see the changes in a new one."""
+        """Whether a database was emptied or swapped. Changes to a replacement database are not tracked."""
         return self._keyspace.generations != self._generations
 
     def has_touched(self, place: Place) -> bool:
-        """Whether the trial may have changed a key so far; it may be asked after `undo`, too. A trial that has emptied
-        or exchanged databases may have changed any key."""
+        """Whether speculation may have changed a key. Always true once a database was emptied or swapped. Also valid
+        after `undo`."""
         number, key = place
         if self._was_reshaped or self.is_reshaped or number >= len(self._generations):
             return True
@@ -184,7 +182,7 @@ class KeyspaceTrial:
         return (part is not None and key in part.saved) or place in self._unexecuted
 
     def undo(self) -> None:
-        """Put everything back."""
+        """Roll back all changes to the keyspace."""
         self._was_reshaped = self.is_reshaped
         keyspace = self._keyspace
         keyspace.databases, keyspace.generations[:] = self._databases, self._generations

@@ -1,20 +1,18 @@
-"""When keys were used last, or how often: `maxmemory-policy` chooses by this which keys to evict (Redis: evict.c,
-object.c).
+"""LRU and LFU tracking, by which `maxmemory-policy` selects keys to evict (Redis: evict.c, object.c).
 
-Theory. Redis keeps 24 bits in each object. Here a string is a `bytes`, which has no room for them; so there are dicts
-of *marks* beside the keys, and only under a policy that evicts: with `noeviction` nobody notes anything. A mark is an
-integer that many keys share: the time of a tick in milliseconds, or the minute and the logarithmic counter of Redis's
-LFU. So a key's mark takes some 50 bytes.
+Redis stores 24 bits in each object. A `bytes` object has no room for that, so each key has a *mark* in a separate dict,
+and nothing is tracked under `noeviction`. A mark is an integer that many keys share: the tick's time in milliseconds
+(LRU), or the minute and a logarithmic counter (LFU). Tracking costs about 50 bytes per key.
 
-A dict cannot be drawn from, so the marked keys stand in a `row` as well. A key that is gone leaves both when it is
-drawn, or when the row is swept: then nobody has to tell of keys that were deleted, expired or moved away.
+Dicts cannot be sampled, so tracked keys are also kept in the list `row`. Stale keys are dropped when sampled or swept,
+so deletion, expiry and migration need no hooks.
 
-This is one replica's own knowledge, and decides nothing by itself: the leader that evicts says so in the log. It hears
-of the reads that others have answered, a few times a second.
+This state is local to a replica. The leader chooses the keys to evict and logs their deletion; followers report their
+reads to it a few times per second.
 
-Invariant (`check`): the row has exactly the marked keys, each once.
+Invariant (`check`): `row` contains each marked key exactly once.
 
-What this leaves out: which keys a command uses (`shard.used_keys`), and which are evicted (`node.replica.eviction`).
+See `shard.used_keys` for the keys that a command accesses, and `node.replica.eviction` for eviction itself.
 """
 
 from __future__ import annotations
@@ -29,14 +27,14 @@ from redraft.keyspace.database import HASH_SHIFT, SEGMENT_MASK, SEGMENTS, Databa
 
 MINUTE_MS = 60_000
 FIRST_FREQUENCY = 5
-"""The counter of a new key, so that it is not the first to go (LFU_INIT_VAL)."""
+"""The initial LFU counter, which keeps new keys from being evicted first (LFU_INIT_VAL)."""
 MOST_FREQUENT = 255
 GONE = -1
 """The mark of a key that was deleted: if it is created again, it counts as new."""
 SPARE_KEYS = 1000
-"""The row is swept when it has this many keys, and a quarter, more than the database."""
+"""A sweep starts when tracked keys exceed live keys by 25% plus this number."""
 MOST_READ_KEYS = 10_000
-"""About so many keys of a database are reported to the leader at once; the rest is left out."""
+"""The approximate maximum of keys per database in one read report to the leader. Further reads are dropped."""
 
 
 class UsageHistory(msgspec.Struct, frozen=True, array_like=True):
@@ -54,7 +52,7 @@ decode_history = msgspec.msgpack.Decoder(UsageHistory).decode
 
 
 class Frequency:
-    """Redis's LFU: a counter that grows with the logarithm of uses, and falls with time.
+    """Redis's LFU counter, which grows logarithmically with accesses and decays over time.
 
     A mark is `minute << 8 | counter`. `log_factor` and `decay_minutes` are `lfu-log-factor` and `lfu-decay-time`.
     """
@@ -65,13 +63,13 @@ class Frequency:
         self.decay_minutes = decay_minutes
 
     def now(self, mark: int, now_ms: int) -> int:
-        """The counter, less what it has lost since."""
+        """The current counter of a mark, after decay."""
         if not self.decay_minutes:
             return mark & 255
         return max(0, (mark & 255) - (now_ms // MINUTE_MS - (mark >> 8)) // self.decay_minutes)
 
     def used(self, mark: int, now_ms: int) -> int:
-        """The mark of a key that is used once more."""
+        """The new mark after one more access."""
         counter = self.now(mark, now_ms)
         beyond = max(0, counter - FIRST_FREQUENCY)
         if counter < MOST_FREQUENT and self._random.random() * (beyond * self.log_factor + 1) < 1:
@@ -90,15 +88,15 @@ class Uses:
         self._frequency = frequency
         self._marks: list[dict[bytes, int]] = [{} for _ in range(SEGMENTS)]
         self.row: list[bytes] = []
-        """The keys that can be drawn."""
+        """The tracked keys, as a list for random sampling."""
         self._unmarked = list(range(SEGMENTS)) if database.size else []
-        """Segments whose keys were there before, and have no marks yet."""
+        """Segments whose keys predate tracking and have no marks yet."""
         self._swept = 0
         self.recently_used: dict[bytes, None] | None = None
         """Collects the keys that are used, while a migration needs to know them."""
 
     def note(self, keys: Iterable[bytes], now_ms: int) -> None:
-        """Keys were used by a command that is executed: those that are there now were looked at, changed or made."""
+        """Record that a completed command accessed these keys. Keys that no longer exist are marked as deleted."""
         held, marks, row, frequency = self.database.segments, self._marks, self.row, self._frequency
         if self.recently_used is not None:
             keys = list(keys)
@@ -137,7 +135,7 @@ class Uses:
         return mark if self._frequency is None else self._frequency.now(mark, now_ms)
 
     def orders(self, keys: list[bytes], now_ms: int) -> list[int]:
-        """As `order`, for keys that are there; five times as fast per key."""
+        """Batch version of `order` for existing keys, five times as fast per key."""
         marks, frequency = self._marks, self._frequency
         if frequency is not None:
             return [self.order(key, now_ms) for key in keys]
@@ -145,7 +143,7 @@ class Uses:
         return [now_ms if mark == GONE else mark for mark in found] if GONE in found else found
 
     def draw(self, random: Random, count: int) -> list[bytes]:
-        """Up to so many keys that are there, drawn from all, due ones included. O(count)."""
+        """Sample up to `count` existing keys, including expired ones. O(count)."""
         row, held = self.row, self.database.segments
         drawn = []
         for _ in range(count):
@@ -160,8 +158,8 @@ class Uses:
         return drawn
 
     def mark_some(self, now_ms: int) -> bool:
-        """Mark a part of the keys that were there before uses were noted, as if they were used now; whether there are
-        more. About a millisecond for a million keys in all."""
+        """Mark one segment of keys that predate tracking as just accessed. Returns whether segments remain. Takes about
+        1 ms in a database of a million keys."""
         if not self._unmarked:
             return False
         number = self._unmarked.pop()
@@ -180,7 +178,7 @@ class Uses:
         del self._marks[hash(key) >> HASH_SHIFT & SEGMENT_MASK][key]
 
     def _sweep(self, keys: int) -> None:
-        """Look at the next keys of the row, and forget those that are gone."""
+        """Check the next `keys` tracked keys and drop those that no longer exist."""
         held, row = self.database.segments, self.row
         for _ in range(min(keys, len(row))):
             if self._swept >= len(row):
@@ -199,30 +197,30 @@ class Uses:
 
 
 class KeyspaceUses:
-    """Records the uses of keys in all databases of one replica.
+    """Tracks key accesses in all databases of one replica.
 
-    Times are the monotonic clock's, in milliseconds; whoever has a clock sets `now_ms`.
+    Times are monotonic milliseconds. The owner keeps `now_ms` up to date.
     """
 
     def __init__(self, frequency: Frequency | None, now_ms: int) -> None:
         self.frequency = frequency
         self.now_ms = now_ms
         self._of: dict[int, Uses] = {}
-        """By the generation of the database."""
+        """Trackers by database generation."""
         self.tells = False
-        """Whether another node wants to know what is read here."""
+        """Whether to collect reads for reporting to the leader."""
         self._read: dict[int, Counter[bytes]] = {}
-        """By the number of the database: keys that were read since the leader was told."""
+        """The keys read since the last report to the leader, by database number."""
 
     def of(self, database: Database) -> Uses:
-        """The recorded uses of one database's keys."""
+        """The tracker of a database, created on first use."""
         found = self._of.get(database.generation)
         if found is None or found.database is not database:
             found = self._of[database.generation] = Uses(database, self.frequency)
         return found
 
     def read(self, number: int, database: Database, keys: list[bytes]) -> None:
-        """Keys were read here."""
+        """Record local reads of keys."""
         self.of(database).note(keys, self.now_ms)
         if self.tells:
             counter = self._read.setdefault(number, Counter())
@@ -230,12 +228,12 @@ class KeyspaceUses:
                 counter.update(keys)
 
     def take_read(self) -> dict[int, Counter[bytes]]:
-        """What was read since the last call, by the number of the database."""
+        """Return and reset the unreported reads, by database number."""
         read, self._read = self._read, {}
         return read
 
     def keep(self, databases: Collection[Database]) -> None:
-        """Forget all databases but these, and mark some of the keys that were there before."""
+        """Drop the trackers of all other databases, and mark some keys that predate tracking."""
         for database in databases:
             if database.size:
                 self.of(database).mark_some(self.now_ms)
@@ -265,11 +263,11 @@ class KeyspaceUses:
             uses.recently_used = None
 
     def idle_s(self, database: Database, key: bytes) -> int:
-        """Seconds since a key was used; without a frequency only."""
+        """Seconds since the key was last accessed. Not valid under LFU."""
         return (self.now_ms - self.of(database).order(key, self.now_ms)) // 1000
 
     def frequency_of(self, database: Database, key: bytes) -> int:
-        """A key's counter; with a frequency only."""
+        """The key's LFU counter. Valid only under LFU."""
         return self.of(database).order(key, self.now_ms)
 
     def check(self) -> None:

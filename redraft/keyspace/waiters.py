@@ -1,23 +1,21 @@
-"""Waiters: blocking commands that found nothing and wait for their keys, served in the order in which they began to
-wait.
+"""Waiters: blocked commands that wait for keys and are served in FIFO order.
 
-Theory. Who gets the element that a push brings must be the same on every replica, so waiters are
-part of the replicated state: the entry that holds a BLPOP registers its waiter, the entry that holds the push serves
-it, and an entry ends it (a timeout, CLIENT UNBLOCK, a client that went away). The leader draws the token that names a
-waiter before it is registered, so that it can end a wait whose beginning is still on its way.
+Every replica must give a pushed element to the same client, so waiters are replicated state. The BLPOP entry registers
+a waiter and the push entry serves it. A timeout, CLIENT UNBLOCK or a disconnect cancels it with another entry. The
+leader picks the waiter's token in advance, so it can cancel a wait whose entry has not been applied yet.
 
-A *local* waiter is a blocked XREAD. It takes nothing from anybody, so it need not be in the log: it waits on its own
-node only, in the same order as the others.
+A blocked XREAD consumes nothing, so it is a *local* waiter: it is not logged and exists on one node only, in the same
+queue as the others.
 
-While there are waiters, the keyspace reports each key that is about to change (`touch`); what that command left there
-is then offered to the waiters of the key. Without waiters nothing is paid.
+While there are waiters, the keyspace reports each key before it changes (`touch`), and that key's waiters are retried
+after the command. Without waiters this costs nothing.
 
-A client whose leader was lost asks again at the next one, and has its old place: it says since when it waits.
+After a failover, the command is retried on the new leader with its original start time and keeps its queue position.
 
-Invariants (`check`): `by_token` is in the order of `began_ms`, and else of arrival; `by_place` names exactly the keys
-of the waiters in it, in the same order.
+Invariants (`check`): `by_token` is ordered by `began_ms`, then by arrival; `by_place` indexes exactly the keys of those
+waiters, in the same order.
 
-What this leaves out: what a waiter is served with (`shard.executor`), its client (`node.replica.blocking`).
+`shard.executor` serves waiters, and `node.replica.blocking` manages their clients.
 """
 
 from __future__ import annotations
@@ -34,18 +32,18 @@ class Waiter(msgspec.Struct, array_like=True):
     token: int
     database: int
     keys: list[bytes]
-    """What it waits for; any of them will do."""
+    """The keys to wait for. Any one of them can unblock the command."""
     argv: list[bytes]
     """The command to try again; arguments that meant "now" (XREAD's `$`) are replaced with fixed values."""
     type_name: bytes
-    """The type that a key must have to be looked at (`list`, `zset`, `stream`)."""
+    """The key type that can unblock the command (`list`, `zset`, `stream`)."""
     timeout_ms: int
-    """How long its client waits; 0: for ever."""
+    """The client's timeout; 0 means none."""
     needs_key: bool = False
-    """Whether the wait is over when a key is gone (XREADGROUP)."""
+    """Whether deleting a key unblocks the command (XREADGROUP)."""
     local: bool = False
     began_ms: int = 0
-    """The state's time when its client began to wait."""
+    """The time on the replicated clock when the client started waiting."""
 
 
 class Waiters:
@@ -96,24 +94,24 @@ class Waiters:
         return twin
 
     def at(self, place: Place) -> list[Waiter]:
-        """Those that wait for a key, in order of arrival."""
+        """The waiters for a key, in FIFO order."""
         return list(self.by_place.get(place, {}).values())
 
     def touch(self, database: int, key: bytes) -> None:
-        """A key is about to change."""
+        """Record that a key is about to change."""
         place = (database, key)
         if place in self.by_place:
             self._touched[place] = None
 
     def touch_database(self, database: int) -> None:
-        """All keys of a database are about to change. They are touched in the order of the present waiters, which does
-        not depend on earlier ones; local waiters come last, since other replicas know nothing of them."""
+        """Touch all awaited keys of a database. To be deterministic, the order depends only on the current waiters, and
+        local waiters come last because other replicas do not have them."""
         for waiter in sorted(self.by_token.values(), key=lambda waiter: waiter.local):
             if waiter.database == database:
                 self._touched.update(dict.fromkeys((database, key) for key in waiter.keys))
 
     def take_touched(self) -> list[Place]:
-        """The keys that were touched since the last call and are waited for, in order."""
+        """Return and reset the awaited keys touched since the last call, in order."""
         touched = list(self._touched)
         self._touched.clear()
         return touched

@@ -1,6 +1,6 @@
-"""The data types: what a key may hold, and each type's form on disk.
+"""The data types and their on-disk encodings.
 
-Here live the value classes and their codec. Here may not live: keys, deadlines, command arguments or replies; a value
-does not know where it is stored. A type is one module with one class that keeps the contract of `values.value.Value`
-and is registered in `values.codec`. Strings are plain `bytes` (or `bytearray` once they are changed in place).
+Values know nothing about keys, TTLs, command arguments or replies. Each type is a module with one class that implements
+`values.value.Value` and is registered in `values.codec`. Strings are plain `bytes`, or `bytearray` once modified in
+place.
 """

@@ -1,15 +1,14 @@
-"""The 16,384 registers of HyperLogLogs, bit by bit: all of them compared and counted by a few operations on integers.
+"""Bit-sliced HyperLogLog registers: all 16,384 are merged and counted with a few big-integer operations.
 
-Theory. Packed, a register is six bits in a row. Cut into six *rows*, each of a sixth of the registers, the packed
-bytes are six large integers, and bit `b` of a row's register `q` stands at its bit `6q + b`. A *plane* has one bit of
-every register: in plane `b` that of row `r` stands at `6q + r`. So rows and planes are each other's transpose, six by
-six bits at a time, which takes nine swaps between two rows (Henry S. Warren, Hacker's Delight, "Transposing a Bit
-Matrix"): first of halves, then within each half.
+A packed register is six consecutive bits. The packed bytes are split into six *rows*, each a large integer in which bit
+`b` of register `q` is bit `6q + b`. A *plane* holds one bit of every register: in plane `b`, register `q` of row `r` is
+bit `6q + r`. Rows and planes are thus transposes of each other in 6x6 blocks. Transposing takes nine swaps between
+pairs of rows, first across halves and then within them (Henry S. Warren, Hacker's Delight, "Transposing a Bit Matrix").
 
-Integers of 2 KB take 0.3 µs an operation. That makes 30 µs for the planes of a value, 8 for a maximum and 32 to count
-which value how many registers have, where a byte for each register takes 50, 25 and 160.
+An operation on a 2 KB integer takes 0.3 µs. Building the planes takes 30 µs, a maximum 8 µs and a histogram 32 µs,
+compared with 50, 25 and 160 µs at one byte per register.
 
-What this leaves out: what a register means (`values.cardinality`), and where it is kept (`values.hyperloglog`).
+See `values.cardinality` for the estimator and `values.hyperloglog` for the storage format.
 """
 
 from __future__ import annotations
@@ -22,18 +21,18 @@ from redraft.values.cardinality import REGISTERS
 REGISTER_BITS = 6
 PACKED_BYTES = REGISTERS * REGISTER_BITS // 8
 ROW_BYTES = -(-PACKED_BYTES // (REGISTER_BITS * 3)) * 3
-"""A sixth of them, rounded up to whole registers."""
+"""A sixth of the packed bytes, rounded up to whole registers."""
 PLACES = ROW_BYTES * 8
-"""Bits of a plane: more than there are registers; the surplus bits are 0."""
+"""Bits per plane. The padding beyond the register count is 0."""
 
 _EACH = ((1 << PLACES) - 1) // ((1 << REGISTER_BITS) - 1)
-"""A 1 for each register of a row."""
+"""A mask of the lowest bit of each register in a row."""
 _HALF = _EACH * 0b000111
 _FIRSTS = _EACH * 0b001001
 _SECONDS = _EACH * 0b010010
 
 Planes = list[int]
-"""Six; the lowest bits first."""
+"""Six planes, least significant first."""
 
 
 def planes_of(packed: bytes | bytearray) -> Planes:
@@ -62,7 +61,7 @@ def _transposed(rows: list[int]) -> list[int]:
 
 
 def _swapped(upper: int, lower: int, distance: int, places: int) -> tuple[int, int]:
-    """Two rows with the bits of `lower` at `places` exchanged for those of `upper`, `distance` further up."""
+    """Swap the bits of `lower` under the mask `places` with the bits of `upper` that are `distance` higher."""
     differing = (upper >> distance ^ lower) & places
     return upper ^ differing << distance, lower ^ differing
 
@@ -73,7 +72,7 @@ def highest(each: Iterable[Planes]) -> Planes:
 
 
 def _higher(first: Planes, second: Planes) -> Planes:
-    # Where the highest bit that differs is the second's, the first is less.
+    # A register of `first` is smaller if the highest differing bit is set in `second`.
     less = 0
     for ours, theirs in zip(first, second, strict=True):
         less ^= (ours ^ theirs) & (less ^ theirs)
@@ -83,7 +82,7 @@ def _higher(first: Planes, second: Planes) -> Planes:
 def counts_of(planes: Planes) -> list[int]:
     """How many registers have the value 0, 1, 2 … 63."""
     groups = [(0, PLACES, (1 << PLACES) - 1)]
-    """The highest bits of a value, how many registers have them, and which."""
+    """Each group is (value prefix, number of registers with that prefix, mask of those registers)."""
     for plane in reversed(planes):
         parted = []
         for value, count, places in groups:

@@ -1,18 +1,15 @@
-"""How many different elements there were, told from 16,384 small numbers: the arithmetic of HyperLogLog.
+"""HyperLogLog hashing and cardinality estimation over 16,384 registers.
 
-Theory. An element is hashed to 64 bits. 14 of them choose a register; in the other 50 the place of the first one is a
-*rank*: rank r has the probability 2^-r. Each register keeps the highest rank it has seen. From how many registers have
-which rank follows the estimate, with a standard error of 0.81 % (Otmar Ertl, New cardinality estimation algorithms for
-HyperLogLog sketches, arXiv:1702.01284, algorithm 6). Redis hashes by Austin Appleby's MurmurHash64A, and so must
-whoever shares values with it.
+An element is hashed to 64 bits. 14 bits select a register, and the position of the first set bit in the other 50 is the
+*rank*; rank r has probability 2^-r. Each register keeps its maximum rank. The estimate is computed from the histogram
+of ranks, with a standard error of 0.81% (Otmar Ertl, New cardinality estimation algorithms for HyperLogLog sketches,
+arXiv:1702.01284, algorithm 6). For compatibility with Redis the hash is Austin Appleby's MurmurHash64A, which takes 0.3
+µs per 8 bytes.
 
-Only additions, products, quotients and square roots of doubles are used, which IEEE 754 rounds in one way only: the
-estimate is the same on every machine.
+The estimate is identical on every machine: it uses only addition, multiplication, division and square roots, whose
+rounding IEEE 754 specifies exactly.
 
-To hash takes 0.3 µs for each 8 bytes.
-
-What this leaves out: how registers are packed in a value (`values.hyperloglog`), compared and counted
-(`values.bit_planes`).
+See `values.hyperloglog` for the storage format and `values.bit_planes` for merging and counting.
 """
 
 from __future__ import annotations
@@ -55,7 +52,7 @@ def register_and_rank(element: bytes) -> tuple[int, int]:
 
 
 def estimate(counts: list[int]) -> int:
-    """How many different elements there were, if so many registers have rank 0, 1, 2 …; 2^63 - 1 at most."""
+    """Estimate the cardinality from a histogram of register ranks, capped at 2^63 - 1."""
     total = REGISTERS * _tau((REGISTERS - counts[RANK_BITS + 1]) / REGISTERS)
     for rank in range(RANK_BITS, 0, -1):
         total = (total + counts[rank]) * 0.5

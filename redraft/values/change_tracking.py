@@ -1,15 +1,14 @@
-"""Changes to a large collection that can be taken back.
+"""Undo tracking for large collections.
 
-Theory. A trial (`keyspace.undo_log`) changes collections in place and must leave them as they were. To copy one of a
-million members takes tens of milliseconds; to note what each change has done takes a microsecond. So a large collection
-becomes a *noted* one for as long as a trial lasts: an object of a class that adds notes to what changes it, and nothing
-else. Outside of a trial nobody pays for that. What is noted is undone from the last change to the first, so that also
-the order of members, on which SPOP's draws depend, is restored.
+Speculative execution (`keyspace.undo_log`) modifies collections in place and must restore them. Copying a million
+members takes tens of milliseconds, while recording one change takes a microsecond. A large collection is therefore
+temporarily switched to a subclass that records an undo action for each change, at no cost to normal execution. Undoing
+in reverse order also restores the member order, on which SPOP depends.
 
-A noted list keeps its original blocks, and copies a block before it changes it.
+A tracked list keeps its original blocks and copies them on write.
 
-Invariant: an object is of a class of this module exactly while `_NOTES` has its notes; copies of it, and what a trial
-makes, have none.
+Invariant: an object is tracked exactly while `_NOTES` has an entry for it. Its copies, and values created during
+speculation, have no entry.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ LARGE = 256
 
 Undo = Callable[[], Any]
 _NOTES: dict[int, list[Undo]] = {}
-"""How the changes of each noted object are undone, by its identity."""
+"""The undo actions of each tracked object, by object id."""
 
 
 class NotedSet(Set):
@@ -40,12 +39,12 @@ class NotedSet(Set):
     __slots__ = ()
 
     def append(self, member: bytes) -> None:
-        """Append a member, and note how to undo that."""
+        """Append a member and record the undo action."""
         _note(self, partial(Members.discard, self, member))
         super().append(member)
 
     def discard(self, member: bytes) -> int:
-        """Discard a member, and note how to undo that."""
+        """Discard a member and record the undo action."""
         position = super().discard(member)
         if position >= 0:
             _note(self, partial(Members.put_back, self, member, position))
@@ -58,7 +57,7 @@ class NotedHash(Hash):
     __slots__ = ()
 
     def set(self, field: bytes, value: bytes, limits: Thresholds) -> bool:
-        """Set a field, and note how to undo that."""
+        """Set a field and record the undo action."""
         position = self.position(field)
         if position < 0:
             _note(self, partial(Hash.remove, self, field))
@@ -67,7 +66,7 @@ class NotedHash(Hash):
         return super().set(field, value, limits)
 
     def remove(self, field: bytes) -> bool:
-        """Remove a field, and note how to undo that."""
+        """Remove a field and record the undo action."""
         position = self.position(field)
         if position >= 0:
             _note(self, partial(_restore_field, self, field, position, self.values[position]))
@@ -85,7 +84,7 @@ class NotedSortedSet(SortedSet):
     __slots__ = ()
 
     def put(self, member: bytes, score: float, limits: Thresholds) -> bool:
-        """Set a member's score, and note how to undo that."""
+        """Set a member's score and record the undo action."""
         old = self.maybe_score(member)
         if old is None:
             _note(self, partial(SortedSet.remove, self, member))
@@ -107,7 +106,7 @@ def _restore_score(value: SortedSet, member: bytes, position: int, score: float)
 
 
 def _insert(row: list[Any], position: int, item: Any) -> None:
-    """Undo what `Members.discard` does to a row beside the members."""
+    """Undo the swap-and-pop of `Members.discard` in a parallel list."""
     if position == len(row):
         row.append(item)
     else:
@@ -116,7 +115,7 @@ def _insert(row: list[Any], position: int, item: Any) -> None:
 
 
 class NotedList(List):
-    """A list whose changes can be undone. It works on a copy of the row of blocks; `_own` copies a block."""
+    """A list whose changes can be undone. It uses a copy of the block list, and `_own` copies a block on write."""
 
     __slots__ = ()
 
@@ -156,7 +155,7 @@ _CLASSES: dict[type, type] = {Set: NotedSet, Hash: NotedHash, SortedSet: NotedSo
 
 
 def maybe_note(value: AnyValue) -> bool:
-    """Start noting a value's changes if it is large and its type supports that; return whether they are noted."""
+    """Start tracking a value's changes if it is large and its type supports it. Returns whether it is tracked."""
     noted = _CLASSES.get(type(value))
     if noted is None or len(value) < LARGE:
         return False
@@ -174,7 +173,7 @@ def _restore_list(value: List, blocks: list[list[bytes]], size: int, starts: lis
 
 
 def undo(value: AnyValue) -> None:
-    """Make a noted value what it was, and note no more."""
+    """Roll back a tracked value and stop tracking it."""
     value.__class__ = type(value).__base__  # type: ignore[assignment]
     for each in reversed(_NOTES.pop(id(value))):
         each()

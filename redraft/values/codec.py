@@ -1,19 +1,18 @@
-"""A key's record in the image: one type byte, an optional deadline, the type's payload.
+"""The format of a key's record in the image: a type byte, an optional deadline and the payload.
 
 ```
-byte 0      the type's tag; 0x80 is set when a deadline follows, 0x20 when the value is not in its smaller encoding
-8 bytes     the deadline, Unix milliseconds, big endian     (only with 0x80)
-the rest    the payload, as the type defines it
+byte 0      type tag; 0x80 is set if a deadline follows, 0x20 if the value has left its compact encoding
+8 bytes     deadline, Unix milliseconds, big endian     (only with 0x80)
+the rest    type-specific payload
 ```
 
-Tags are the constants `TAG_…` and are never reused; a record with an unknown tag is damage or comes from a newer
-version, and is refused; 0x40 is no part of a tag, since the image has its own use for that bit. A string's payload is
-its bytes, so the commonest record costs one concatenation.
+Tags (`TAG_…`) are never reused. A record with an unknown tag is corrupt or from a newer version, and is rejected. Bit
+0x40 is reserved for the image. A string's payload is its raw bytes, so the most common record costs one concatenation.
 
-A collection that has grown keeps the larger encoding when it shrinks (Redis forgets that in a restart), so that OBJECT
-ENCODING, DUMP and the scans answer the same whether a value was read from an image or built by the log.
+A collection keeps its large encoding when it shrinks, even across a restart (unlike in Redis). OBJECT ENCODING, DUMP
+and scans thus give the same result whether the value was loaded from an image or built from the log.
 
-What this leaves out: DUMP's payload, which is Redis's own format, not redraft's.
+DUMP payloads use Redis's format instead (`rdb`).
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ from redraft.values.members import Members
 from redraft.values.value import AnyValue, Frozen, Value
 
 TAG_STRING = 0
-"""`bytes`: as it was set."""
+"""`bytes`: a string that has not been modified in place."""
 TAG_STRING_RAW = 1
 """`bytearray`: a string that was changed in place (OBJECT ENCODING answers `raw` for it)."""
 TAG_LIST = 2
@@ -38,7 +37,7 @@ TAG_STREAM = 6
 HAS_DEADLINE = 0x80
 HAS_GROWN = 0x20
 PIECE_BYTES = 1 << 18
-"""A longer string is written in pieces of so many bytes."""
+"""Longer strings are written in pieces of this size."""
 _DEADLINE = struct.Struct(">q")
 
 COLLECTIONS: dict[int, type[Value]] = {}
@@ -46,7 +45,7 @@ COLLECTIONS: dict[int, type[Value]] = {}
 
 
 def register(cls: type[Value]) -> type[Value]:
-    """Class decorator: make the codec know a collection type."""
+    """Class decorator that registers a collection type with the codec."""
     if cls.tag in COLLECTIONS or cls.tag <= TAG_STRING_RAW:
         raise ValueError(f"tag {cls.tag} is taken")
     COLLECTIONS[cls.tag] = cls
@@ -69,14 +68,14 @@ FrozenRecord = tuple[int, Frozen]
 
 
 def type_name(value: AnyValue) -> bytes:
-    """What TYPE answers for a value."""
+    """A value's type name, as reported by TYPE."""
     if isinstance(value, (bytes, bytearray)):
         return b"string"
     return value.type_name
 
 
 def freeze(value: AnyValue) -> FrozenRecord:
-    """A value as of now, to be encoded later by `frozen_pieces` whatever becomes of the original."""
+    """Snapshot a value for later encoding by `frozen_pieces`. Changes to the original do not affect the snapshot."""
     if isinstance(value, bytes):
         return TAG_STRING, _FrozenString(value)
     if isinstance(value, bytearray):
@@ -93,13 +92,13 @@ def header(tag: int, deadline_ms: int | None) -> bytes:
 
 
 def frozen_pieces(frozen: FrozenRecord, deadline_ms: int | None) -> Iterator[bytes]:
-    """The whole record in pieces: its header, then the payload's."""
+    """Encode a record incrementally: the header, then the pieces of the payload."""
     yield header(frozen[0], deadline_ms)
     yield from frozen[1].pieces()
 
 
 def encode(value: AnyValue, deadline_ms: int | None) -> bytes:
-    """The whole record at once."""
+    """Encode a complete record."""
     if type(value) is bytes:
         if deadline_ms is None:
             return b"\x00" + value
@@ -108,7 +107,7 @@ def encode(value: AnyValue, deadline_ms: int | None) -> bytes:
 
 
 def maybe_strings(records: list[bytes]) -> list[bytes] | None:
-    """The values of records, if all are strings as they were set, without deadlines."""
+    """The values of the records if all are plain strings without a TTL, otherwise None."""
     if {record[:1] for record in records} != {bytes((TAG_STRING,))}:
         return None
     return [record[1:] for record in records]
@@ -125,7 +124,7 @@ def decode(record: bytes) -> tuple[AnyValue, int | None]:
     start = 1
     if tag & HAS_DEADLINE:
         if len(record) < 9:
-            raise DamagedDataError("an image record ends inside its deadline")
+            raise DamagedDataError("an image record has a truncated expiry time")
         deadline_ms = _DEADLINE.unpack_from(record, 1)[0]
         start = 9
         tag &= ~HAS_DEADLINE
@@ -143,5 +142,5 @@ def decode(record: bytes) -> tuple[AnyValue, int | None]:
     if isinstance(value, Members):
         value.compact = not has_grown
     elif has_grown:
-        raise DamagedDataError(f"an image record of type {tag} has an encoding that it cannot have")
+        raise DamagedDataError(f"an image record of type {tag} has an invalid encoding flag")
     return value, deadline_ms

@@ -1,12 +1,12 @@
-"""Positions on earth as scores of a sorted set (Redis: geohash.c, geohash_helper.c).
+"""Geographic positions encoded as sorted set scores (Redis: geohash.c, geohash_helper.c).
 
-Theory: a cell at step n halves longitude and latitude n times, and its hash interleaves the bits of both halvings,
-longitude first. A position is stored as its hash at step 26: 52 bits, which a double holds exactly. All positions of a
-cell at a coarser step have hashes in one range, so an area is searched in the nine cells around its centre, at the
-finest step at which they cover it.
+A cell at step n results from bisecting longitude and latitude n times, and its hash interleaves the two bit strings,
+longitude first. A position is stored as its 52-bit hash at step 26, which a double holds exactly. A coarser cell is a
+contiguous score range, so a search reads the nine cells around the centre, at the finest step where they cover the
+area.
 
-The arithmetic is Redis's, operation by operation, so that the same positions are found at an area's edge. Sines come
-from the machine's C library: replicas that store the outcome of a search must not differ in it.
+Floating-point operations follow Redis's order, so that results agree at the edge of an area. Sines come from the
+platform's C library, which must give identical results on replicas that store a search result.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ EARTH_RADIUS_M = 6372797.560856
 MERCATOR_MAX_M = 20037726.37
 LONGITUDE_MAX = 180.0
 LATITUDE_MAX = 85.05112878
-"""The latitudes of Web Mercator's square."""
+"""The latitude limit of Web Mercator."""
 FINEST_STEP = 26
 
 _TOP_BIT = 1 << 63
 _FINEST = float(1 << FINEST_STEP)
 ROUNDING = 1.0 + 1e-9
-"""More than rounding can make of a distance: what is further away by this is outside without a closer look."""
+"""Safety factor for rounding errors. A distance that exceeds the limit by this factor needs no exact check."""
 _RADIANS = math.pi / 180.0
 _ALPHABET = "0123456789bcdefghjkmnpqrstuvwxyz"
 _SPREAD = [sum((byte >> bit & 1) << (2 * bit) for bit in range(8)) for byte in range(256)]
@@ -61,12 +61,12 @@ class Cell(NamedTuple):
         return range(bits << shift, (bits + 1) << shift)
 
     def parts(self) -> list[Cell]:
-        """Its four cells at the next step, in the order of their scores."""
+        """The four child cells, in score order."""
         column, row, step = self.column * 2, self.row * 2, self.step + 1
         return [Cell(column + east, row + north, step) for east in (0, 1) for north in (0, 1)]
 
     def moved(self, columns: int, rows: int) -> Cell:
-        """The cell so far to the east and to the north, round the edges."""
+        """The cell at an offset to the east and north, wrapping around the edges."""
         mask = (1 << self.step) - 1
         column = self.column + columns & mask if columns else self.column  # 180° is one beyond the last column
         row = self.row + rows & mask if rows else self.row
@@ -74,7 +74,7 @@ class Cell(NamedTuple):
 
 
 def _interleaved(even: int, odd: int) -> int:
-    """Bits of one number at the even places, of the other at the odd ones."""
+    """Interleave two numbers into the even and odd bit positions."""
     bits = 0
     for shift in (0, 8, 16, 24):
         bits |= (_SPREAD[even >> shift & 255] | _SPREAD[odd >> shift & 255] << 1) << (2 * shift)
@@ -83,7 +83,7 @@ def _interleaved(even: int, odd: int) -> int:
 
 @cache
 def _even_bits() -> bytes:
-    """Of each number of 16 bits those at the even places."""
+    """A lookup table that extracts the even bits of a 16-bit number."""
     of_byte = [sum((byte >> 2 * bit & 1) << bit for bit in range(4)) for byte in range(256)]
     return bytes(high << 4 | low for high in of_byte for low in of_byte)
 
@@ -103,7 +103,7 @@ def score_of(position: Position) -> int:
 
 
 def position_of(score: float) -> Position:
-    """The middle of the cell that a score names. Flat, since a search asks for it thousands of times."""
+    """Decode a score to the centre of its cell. Helpers are inlined because a search calls this thousands of times."""
     bits = int(score) if 0 <= score < _TOP_BIT else _bits_of(score)
     even = _even_bits()
     row = even[bits & 65535] | even[bits >> 16 & 65535] << 8 | even[bits >> 32 & 65535] << 16 | even[bits >> 48] << 24
@@ -122,15 +122,14 @@ def position_of(score: float) -> Position:
 
 
 def _bits_of(score: float) -> int:
-    """The 64 bits that Redis sees in a score, also in one that is of no position: those of C's conversion, as it is on
-    x86-64."""
+    """Convert any score, even an invalid geohash, to 64 bits the way Redis's C cast does on x86-64."""
     if score < _TOP_BIT:
         return int(score) & (2 * _TOP_BIT - 1) if score >= -_TOP_BIT else _TOP_BIT
     return int(score) if score < 2 * _TOP_BIT else 0
 
 
 def text_of(position: Position) -> bytes:
-    """The eleven letters of the standard geohash; the last is always 0, since 52 bits do not reach it."""
+    """The standard 11-character geohash. The last character is always 0, because only 52 bits are stored."""
     cell = cell_of(position, FINEST_STEP, 90.0)
     bits = _interleaved(cell.row, cell.column)
     return "".join([_ALPHABET[bits >> (52 - 5 * place) & 31] for place in range(1, 11)]).encode() + b"0"
@@ -152,12 +151,12 @@ def _latitude_distance_m(first: float, second: float) -> float:
 
 
 def _least_cosine(south: float, north: float) -> float:
-    """The smallest cosine of a cell's latitudes. A cell that begins at the edge of the map goes on beyond the pole."""
+    """The minimum cosine over a cell's latitudes, clamped because a cell at the map's edge extends past the pole."""
     return math.cos(min(max(abs(south), abs(north)), 90.0) * _RADIANS)
 
 
 class Area:
-    """What is within a radius of a centre, or in a box around it."""
+    """A search area: a circle or box around a centre."""
 
     def __init__(
         self, centre: Position, unit_m: float, radius: float | None, width: float = 0, height: float = 0
@@ -187,7 +186,7 @@ class Area:
         u = math.sin(max(south - latitude, latitude - north, 0.0) * _RADIANS / 2)
         if west <= longitude <= east:
             return 2.0 * EARTH_RADIUS_M * math.asin(u)
-        # As near as the cell's nearest meridian, there where meridians are closest to each other.
+        # Use the cell's nearest meridian, at the latitude where meridians are closest together.
         v = math.sin(_beside(west, east, longitude) * _RADIANS / 2)
         cosine = math.cos(latitude * _RADIANS) * _least_cosine(south, north)
         return 2.0 * EARTH_RADIUS_M * math.asin(min(1.0, math.sqrt(u * u + cosine * v * v)))
@@ -209,7 +208,7 @@ class Area:
         return nearest_m > self._width / 2 * self.unit_m * ROUNDING
 
     def inside(self, pairs: Iterable[tuple[float, bytes]]) -> Iterator[tuple[float, float, bytes, Position]]:
-        """Of pairs of a score and a member those that lie inside: distance (m), score, member, position."""
+        """Yield (distance in metres, score, member, position) for each (score, member) inside the area."""
         radius = self._radius
         if radius is None:
             for score, member in pairs:
@@ -218,7 +217,7 @@ class Area:
                 if distance is not None:
                     yield distance, score, member, position
             return
-        # As `distance_m` has it, with what is the same for all of them taken out.
+        # `distance_m` inlined, with loop invariants hoisted.
         most_m = radius * self.unit_m
         longitude, latitude = self.centre
         longitude_radians, latitude_radians = longitude * _RADIANS, latitude * _RADIANS
@@ -302,7 +301,7 @@ def _cos(angle: float) -> float:
 
 
 def _coarsest_needed(radius_m: float, latitude: float) -> int:
-    """The step at which nine cells cover a radius, about (geohashEstimateStepsByRadius)."""
+    """Estimate the step at which nine cells cover a radius (geohashEstimateStepsByRadius)."""
     if radius_m == 0:
         return FINEST_STEP
     step = 1

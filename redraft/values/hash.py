@@ -1,9 +1,9 @@
-"""Hashes: fields with their values.
+"""The hash type.
 
-The fields are `Members`, in an order of their own; the values stand in a second list, each at its field's position.
+Fields are stored as `Members`, and values in a parallel list.
 
-Redis holds a hash as a listpack while it is small and its strings are short, and as a hash table from then on. Here
-that difference is one flag, which OBJECT ENCODING, DUMP and HSCAN ask for.
+Redis uses a listpack for a small hash with short strings, and a hash table once it outgrows that. Here the encoding is
+only a flag, read by OBJECT ENCODING, DUMP and HSCAN.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ class Hash(Members):
     def __init__(
         self, fields: list[bytes] | None = None, values: list[bytes] | None = None, limits: Thresholds = DEFAULT
     ) -> None:
-        """The hash takes over the lists: the caller must not use them any more."""
+        """Takes ownership of both lists."""
         super().__init__(fields)
         self.values: list[bytes] = [] if values is None else values
-        """By position; for reading only."""
+        """The values, parallel to `members`. Read-only."""
         limit = limits.hash_max_listpack_value
         self.compact = len(self.members) <= limits.hash_max_listpack_entries and not (
             longest(self.members) > limit or longest(self.values) > limit
@@ -51,7 +51,7 @@ class Hash(Members):
         return self.values[position] if position >= 0 else None
 
     def set(self, field: bytes, value: bytes, limits: Thresholds) -> bool:
-        """Give a field a value; whether the field is new."""
+        """Set a field and return whether it is new."""
         position = self.position(field)
         new = position < 0
         if new:
@@ -66,7 +66,7 @@ class Hash(Members):
         return new
 
     def remove(self, field: bytes) -> bool:
-        """Remove a field; whether it was there."""
+        """Remove a field and return whether it existed."""
         position = self.discard(field)
         if position < 0:
             return False
@@ -76,16 +76,16 @@ class Hash(Members):
         return True
 
     def release(self, count: int) -> int:
-        """As `Members.release`, the values included."""
+        """Like `Members.release`, but also frees the values."""
         del self.values[-count:]
         return super().release(count)
 
     def freeze(self) -> slices.FrozenRows:
-        """A copy to encode later: 8 to 50 ms for a million fields, by how its objects lie in memory."""
+        """Snapshot the hash for later encoding. A million fields take 8 to 50 ms, depending on memory locality."""
         return slices.FrozenRows(self.members.copy(), self.values.copy())
 
     def copy(self) -> Self:
-        """An independent hash."""
+        """Return an independent copy."""
         twin = type(self)()
         self._copy_into(twin)
         twin.values = self.values.copy()
@@ -99,18 +99,18 @@ class Hash(Members):
         return found
 
     def join(self, other: Self) -> None:
-        """Add the fields of the next portion, none of which is here."""
+        """Append the next portion, whose fields must all be new."""
         self.extend(other.members)
         self.values += other.values
         self.compact = self.compact and other.compact
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
-        """The hash whose pieces joined to `payload`. Raises DamagedDataError."""
+        """Decode a hash from its payload. Raises DamagedDataError."""
         fields, values = slices.decode(payload, 2)
         read = cls(fields, values)
         if not read.are_distinct():
-            raise DamagedDataError("a hash has a field twice")
+            raise DamagedDataError("a hash has a duplicate field")
         return read
 
     def encoding(self) -> bytes:
@@ -118,7 +118,7 @@ class Hash(Members):
         return b"listpack" if self.compact else b"hashtable"
 
     def memory_bytes(self) -> int:
-        """Estimated by sampling."""
+        """Memory usage, estimated by sampling."""
         return self.memory_of_members() + list_bytes(self.values) + strings_bytes(self.values)
 
     def check(self) -> None:

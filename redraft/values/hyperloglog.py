@@ -1,29 +1,27 @@
-"""HyperLogLogs: strings in the form that Redis gives them, byte for byte, so that a value moves between the two.
+"""The HyperLogLog string format, byte-compatible with Redis so that values can be exchanged.
 
 ```
 4 bytes     HYLL
 1 byte      0 dense, 1 sparse
 3 bytes     zeros
-8 bytes     the count when it was last asked for, little endian; the top bit is set when registers changed since
+8 bytes     cached cardinality, little endian; the top bit is set if it is stale
 the rest    the registers (see `values.cardinality`)
 ```
 
-*Dense*: 6 bits for each register, the lower bits of a byte first; 12,288 bytes. *Sparse*: opcodes, each for a run of
-equal registers:
+The *dense* encoding has 6 bits per register, least significant bit first, in 12,288 bytes. The *sparse* encoding is
+run-length coded:
 
 ```
-00nnnnnn              n+1 registers are 0                     a ZERO
-01nnnnnn nnnnnnnn     n+1 registers are 0                     an XZERO
-1vvvvvnn              n+1 registers are v+1                   a VAL
+00nnnnnn              n+1 registers are 0                     ZERO
+01nnnnnn nnnnnnnn     n+1 registers are 0                     XZERO
+1vvvvvnn              n+1 registers are v+1                   VAL
 ```
 
-A sparse value is edited where it stands, opcode by opcode, by Redis's rules: what it looks like depends on the order in
-which elements came. It becomes dense, and stays so, when it would grow above `SPARSE_MAX_BYTES` or a register above 32.
+Sparse values are edited in place by Redis's rules, so their bytes depend on insertion order. A value becomes
+permanently dense when it would exceed `SPARSE_MAX_BYTES` or a register would exceed 32.
 
-Finding the opcode of a register walks over those before it, at C speed: between XZEROs each byte is an opcode, so that
-a table by byte tells how many registers a slice of bytes covers. It takes 5 to 30 µs.
-
-What this leaves out: hashing and counting (`values.cardinality`), keys and replies.
+Finding a register's opcode is a linear search that takes 5 to 30 µs. It runs in C: between XZEROs every byte is an
+opcode, so a translation table gives the number of registers that a byte range covers.
 """
 
 from __future__ import annotations
@@ -41,33 +39,33 @@ DENSE, SPARSE = 0, 1
 HEADER_BYTES = 16
 DENSE_BYTES = HEADER_BYTES + REGISTERS * 6 // 8
 SPARSE_MAX_BYTES = 3000
-"""Redis's default for `hll-sparse-max-bytes`, header included. A constant: which form a value has is part of the state,
-which must not depend on what one node's configuration says."""
+"""Redis's default for `hll-sparse-max-bytes`, including the header. It is a constant because the encoding is replicated
+state and must not depend on a node's configuration."""
 SPARSE_MAX_RANK = 32
 STALE = 0x80
-"""In the last byte of the cached count."""
+"""The stale flag in the last byte of the cached cardinality."""
 MERGED_OPCODES = 5
-"""Opcodes that are looked at for runs to be joined, after a change."""
+"""The number of opcodes checked for mergeable runs after a change."""
 
 _EMPTY = MAGIC + bytes((SPARSE,)) + bytes(10) + bytes((STALE,)) + b"\x7f\xff"
 _RUNS = re.compile(rb"([^\x40-\x7f]*)([\x40-\x7f].?)?", re.DOTALL)
-"""A run of opcodes of one byte, and the XZERO after it."""
+"""Matches a sequence of one-byte opcodes and the following XZERO."""
 _SPANS = bytes([opcode + 1 if opcode < 0x40 else (opcode & 3) + 1 for opcode in range(256)])
-"""By opcode of one byte: the registers it covers."""
+"""The run length of each one-byte opcode."""
 _COVERED = [
     bytes(opcode + 1) if opcode < 0x40 else bytes(((opcode >> 2 & 31) + 1,)) * ((opcode & 3) + 1)
     for opcode in range(256)
 ]
-"""By opcode of one byte: the registers."""
+"""The decoded registers of each one-byte opcode."""
 
-# By byte: what it gives to the registers that it is part of.
+# Unpacking tables: a byte's contribution to each register that it overlaps.
 _LOW_6 = bytes([byte & 63 for byte in range(256)])
 _HIGH_2 = bytes([byte >> 6 for byte in range(256)])
 _LOW_4_UP = bytes([(byte & 15) << 2 for byte in range(256)])
 _HIGH_4 = bytes([byte >> 4 for byte in range(256)])
 _LOW_2_UP = bytes([(byte & 3) << 4 for byte in range(256)])
 _HIGH_6 = bytes([byte >> 2 for byte in range(256)])
-# By register: what it gives to the bytes that it is part of.
+# Packing tables: a register's contribution to each byte that it overlaps.
 _TO_HIGH_2 = bytes([(rank & 3) << 6 for rank in range(256)])
 _TO_LOW_4 = bytes([rank >> 2 & 15 for rank in range(256)])
 _TO_HIGH_4 = bytes([(rank & 15) << 4 for rank in range(256)])
@@ -76,16 +74,16 @@ _TO_HIGH_6 = bytes([(rank & 63) << 2 for rank in range(256)])
 
 
 class CorruptedError(ValueError):
-    """A sparse value whose opcodes are not for 16,384 registers."""
+    """The opcodes of a sparse value do not cover exactly 16,384 registers."""
 
 
 def empty() -> bytearray:
-    """The value without elements."""
+    """Create an empty HyperLogLog."""
     return bytearray(_EMPTY)
 
 
 def is_hyperloglog(value: StringValue) -> bool:
-    """Whether a string has the header of one, and if it is dense, the length."""
+    """Whether a string has a HyperLogLog header and, if dense, the right length."""
     if len(value) < HEADER_BYTES or value[:4] != MAGIC or value[4] not in (DENSE, SPARSE):
         return False
     return value[4] == SPARSE or len(value) == DENSE_BYTES
@@ -95,17 +93,17 @@ def is_hyperloglog(value: StringValue) -> bool:
 
 
 def maybe_cached_count(value: StringValue) -> int | None:
-    """The count that was made last, if no register changed since."""
+    """The cached cardinality, or None if it is stale."""
     return None if value[15] & STALE else int.from_bytes(value[8:16], "little")
 
 
 def cache_count(value: bytearray, count: int) -> None:
-    """Keep the count of the present registers."""
+    """Cache the current cardinality."""
     value[8:16] = count.to_bytes(8, "little")
 
 
 def forget_count(value: bytearray) -> None:
-    """Say that registers changed since the count was made."""
+    """Mark the cached cardinality as stale."""
     value[15] |= STALE
 
 
@@ -133,19 +131,19 @@ def registers(value: StringValue) -> bytes:
 
 
 def planes(value: StringValue) -> Planes:
-    """The registers, bit by bit. Raises CorruptedError."""
+    """The registers as bit planes. Raises CorruptedError."""
     return bit_planes.planes_of(value[HEADER_BYTES:] if value[4] == DENSE else packed(registers(value)))
 
 
 def make_dense(value: bytearray) -> None:
-    """Give a value the dense form. Raises CorruptedError."""
+    """Convert a value to the dense encoding. Raises CorruptedError."""
     if value[4] == SPARSE:
         value[HEADER_BYTES:] = packed(registers(value))
         value[4] = DENSE
 
 
 def unpacked(dense: StringValue) -> bytes:
-    """A byte for each of the registers that a dense value packs: three bytes hold four."""
+    """Unpack dense registers (four per three bytes) into one byte each."""
     first, second, third = dense[0::3], dense[1::3], dense[2::3]
     ranks = bytearray(REGISTERS)
     ranks[0::4] = first.translate(_LOW_6)
@@ -156,7 +154,7 @@ def unpacked(dense: StringValue) -> bytes:
 
 
 def packed(ranks: bytes) -> bytes:
-    """The registers of a dense value."""
+    """Pack one-byte registers into the dense encoding."""
     first, second, third, fourth = (ranks[number::4] for number in range(4))
     dense = bytearray(DENSE_BYTES - HEADER_BYTES)
     dense[0::3] = _either(first, second.translate(_TO_HIGH_2))
@@ -174,7 +172,8 @@ def _either(first: StringValue, second: StringValue) -> bytes:
 
 
 def raise_register(value: bytearray, register: int, rank: int) -> bool:
-    """Make a register at least `rank`; whether it was less. The cached count stays. Raises CorruptedError."""
+    """Raise a register to at least `rank` and return whether it changed. Does not invalidate the cached cardinality.
+    Raises CorruptedError."""
     if value[4] == SPARSE:
         raised = _raise_sparse(value, register, rank, _Start()) if rank <= SPARSE_MAX_RANK else None
         if raised is not None:
@@ -202,8 +201,8 @@ def _raise_dense(value: bytearray, register: int, rank: int) -> bool:
 
 
 def raise_all(value: bytearray, wanted: Planes) -> None:
-    """Make the registers `wanted`, none of which is less than it was: as if they were raised one by one, in order.
-    Raises CorruptedError."""
+    """Set all registers to `wanted`, as if raising them one by one in order. None may decrease. Raises
+    CorruptedError."""
     dense = bit_planes.packed_of(wanted)
     if value[4] == SPARSE:
         ranks = unpacked(dense)
@@ -214,7 +213,7 @@ def raise_all(value: bytearray, wanted: Planes) -> None:
 
 
 def _raise_all_sparse(value: bytearray, ranks: bytes) -> bool:
-    """Whether the value could stay sparse."""
+    """Raise the registers of a sparse value. Returns False if it must become dense."""
     start = _Start()
     for register, (old, rank) in enumerate(zip(registers(value), ranks, strict=True)):
         if rank > old and _raise_sparse(value, register, rank, start) is None:
@@ -223,20 +222,20 @@ def _raise_all_sparse(value: bytearray, ranks: bytes) -> bool:
 
 
 class _Start:
-    """Where the search for a register begins: at an opcode shortly before the one that was found last."""
+    """A search hint: an opcode shortly before the last one found."""
 
     __slots__ = ("before", "first", "position")
 
     def __init__(self) -> None:
         self.position = HEADER_BYTES
         self.before = HEADER_BYTES
-        """The position of the opcode before it; its own, if there is none."""
+        """The offset of the preceding opcode, or of this one if it is the first."""
         self.first = 0
-        """The first register that it covers."""
+        """The first register that the opcode covers."""
 
 
 def _raise_sparse(value: bytearray, register: int, rank: int, start: _Start) -> bool | None:
-    """As `raise_register`; None, and nothing done, where the value has to become dense."""
+    """Like `raise_register`, but does nothing and returns None if the value must become dense."""
     position, before, first = _locate(value, register, start)
     opcode = value[position]
     size = 1
@@ -257,18 +256,18 @@ def _raise_sparse(value: bytearray, register: int, rank: int, start: _Start) -> 
     if len(opcodes) > size and length > SPARSE_MAX_BYTES:
         return None
     value[position : position + size] = opcodes
-    del value[length:]  # where the value ends within an XZERO, Redis counts both of its bytes
+    del value[length:]  # Redis counts both bytes of a truncated final XZERO
     _join_runs(value, before)
     return True
 
 
 def _span(xzero: StringValue) -> int:
-    # A value may end within an opcode; Redis reads the zero byte that stands after every string.
+    # If the opcode is truncated, Redis reads the string's NUL terminator.
     return (int.from_bytes(xzero.ljust(2, b"\0"), "big") & 0x3FFF) + 1
 
 
 def _run(rank: int, length: int) -> bytes:
-    """The opcode of a run; none for one of no length. A VAL's length is 4 at most."""
+    """Encode a run as an opcode, or as nothing if it is empty. A VAL run is at most 4 long."""
     if not length:
         return b""
     if rank:
@@ -277,8 +276,11 @@ def _run(rank: int, length: int) -> bytes:
 
 
 def _locate(value: bytearray, register: int, near: _Start) -> tuple[int, int, int]:
-    """The position of the opcode that covers a register, that of the opcode before it (its own, if there is none), and
-    the first register that it covers. Moves `near` to one or two opcodes before it. Raises CorruptedError."""
+    """Find the opcode that covers a register. Raises CorruptedError.
+
+    Returns its offset, the preceding opcode's offset (its own if it is the first) and its first register. Moves `near`
+    to one or two opcodes before it.
+    """
     first, before = near.first, near.before
     for match in _RUNS.finditer(value, near.position):
         start, end = match.span(1)
@@ -302,8 +304,8 @@ def _locate(value: bytearray, register: int, near: _Start) -> tuple[int, int, in
 
 
 def _place(spans: bytes, first: int, covered: int, register: int) -> tuple[int, int]:
-    """In a run of opcodes of one byte that cover `covered` registers from `first` on: the place of the one that covers
-    a register, and the first register that it covers."""
+    """Bisect one-byte opcodes that start at register `first`. Returns the index and first register of the opcode that
+    covers `register`."""
     place = 0
     while len(spans) > 1:
         half = len(spans) // 2
@@ -318,7 +320,7 @@ def _place(spans: bytes, first: int, covered: int, register: int) -> tuple[int, 
 
 
 def _join_runs(value: bytearray, position: int) -> None:
-    """Make one VAL of two with the same rank, if it can hold both, among a few opcodes from `position` on."""
+    """Merge adjacent VALs of equal rank where they fit in one, checking a few opcodes from `position`."""
     for _ in range(MERGED_OPCODES):
         if position >= len(value):
             return

@@ -1,11 +1,10 @@
-"""Lists: elements in blocks.
+"""The list type, stored as blocks of about a thousand elements.
 
-Theory: Redis links small packed nodes. Here a list is a row of blocks of about a thousand elements each: both ends are
-changed within one block, and an element in the middle is found by bisecting the positions at which the blocks begin.
-These are worked out when they are needed, some 30 µs for a million elements, and kept until a change moves them; as
-they count from the end of the first block, changes within the first and the last block do not.
+Redis links small packed nodes; here the blocks are in a Python list. A push or pop touches one block, and indexing
+bisects the blocks' start offsets. These are computed on demand (30 µs per million elements) and cached. They are
+relative to the end of the first block, so changes within the first or last block do not invalidate them.
 
-Invariants (`check`): no block is empty; `size` is the sum of their lengths; `_starts`, when it is there, is right.
+Invariants (`check`): no block is empty; `size` is the sum of their lengths; `_starts` is None or up to date.
 """
 
 from __future__ import annotations
@@ -19,9 +18,9 @@ from redraft.values import codec, slices
 from redraft.values.sizes import all_bytes, list_bytes, object_bytes, spread, string_bytes
 
 FULL_BLOCK = 1024
-"""A push into a block of so many elements begins a new one."""
+"""Pushing onto a block of this size starts a new block."""
 SPLIT_BLOCK = 2 * FULL_BLOCK
-"""A block that insertions made larger than this is cut in two."""
+"""A block that grows beyond this size through inserts is split in two."""
 
 
 @codec.register
@@ -45,7 +44,7 @@ class List:
         self.counted_bytes = 0
         self.blocks = [elements[start : start + FULL_BLOCK] for start in range(0, self.size, FULL_BLOCK)]
         self._starts: list[int] | None = None
-        """Where the blocks behind the first one begin, counted from its end."""
+        """Cached start offsets of the blocks after the first, relative to the end of the first."""
 
     def __len__(self) -> int:
         return self.size
@@ -56,7 +55,7 @@ class List:
     # Both ends.
 
     def push(self, elements: list[bytes], *, left: bool) -> None:
-        """Put elements, one after the other, at an end: the last one stands outermost."""
+        """Push elements one by one onto either end, so the last one ends up outermost."""
         self.size += len(elements)
         blocks = self.blocks
         if left:
@@ -79,7 +78,7 @@ class List:
             self._starts = None
 
     def pop(self, count: int, *, left: bool) -> list[bytes]:
-        """Take up to `count` elements from an end, the outermost first."""
+        """Pop up to `count` elements from either end, outermost first."""
         count = min(count, self.size)
         popped: list[bytes] = []
         blocks = self.blocks
@@ -102,7 +101,7 @@ class List:
     # By position.
 
     def get(self, position: int) -> bytes:
-        """The element at a position from 0 to the size less 1."""
+        """The element at a position in [0, `size`)."""
         number, offset = self._find(position)
         return self.blocks[number][offset]
 
@@ -112,7 +111,7 @@ class List:
         self.blocks[number][offset] = element
 
     def insert(self, position: int, element: bytes) -> None:
-        """Put an element before the one at a position; at the end when the position is the size."""
+        """Insert an element before `position`, or append it if `position` equals the size."""
         if position == self.size:
             self.push([element], left=False)
             return
@@ -155,7 +154,7 @@ class List:
         return -1
 
     def positions(self, element: bytes, most: int, *, left: bool) -> Iterator[int]:
-        """The positions of equal elements among the `most` that stand nearest to an end, beginning at that end."""
+        """Yield the positions of matching elements, searching up to `most` elements from one end."""
         passed = 0
         for block in self.blocks if left else reversed(self.blocks):
             if passed >= most:
@@ -167,7 +166,7 @@ class List:
             passed += len(block)
 
     def remove(self, element: bytes, most: int, *, left: bool) -> int:
-        """Remove up to `most` equal elements, beginning at an end; how many."""
+        """Remove up to `most` matching elements, starting at one end. Returns the count."""
         removed = 0
         numbers = range(len(self.blocks))
         for number in numbers if left else reversed(numbers):
@@ -190,7 +189,7 @@ class List:
         return removed
 
     def _find(self, position: int) -> tuple[int, int]:
-        """The block that holds a position, and where in it."""
+        """The block index and offset of a position."""
         blocks = self.blocks
         if position < len(blocks[0]):
             return 0, position
@@ -204,18 +203,18 @@ class List:
         number = bisect_right(starts, position)
         return number, position - starts[number - 1]
 
-    # What a value must be able to do.
+    # The `Value` protocol.
 
     def release(self, count: int) -> int:
-        """Free up to `count` elements of a list that nothing refers to any more; how many."""
+        """Free up to `count` elements of a discarded list and return the number freed."""
         return len(self.pop(count, left=False))
 
     def freeze(self) -> slices.FrozenRows:
-        """A copy to encode later: about 5 ms for a million elements."""
+        """Snapshot the list for later encoding. A million elements take about 5 ms."""
         return slices.FrozenRows(list(self))
 
     def copy(self) -> Self:
-        """An independent list."""
+        """Return an independent copy."""
         return type(self)(list(self))
 
     def portion(self, start: int, end: int) -> Self:
@@ -228,7 +227,7 @@ class List:
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
-        """The list whose pieces joined to `payload`. Raises DamagedDataError."""
+        """Decode a list from its payload. Raises DamagedDataError."""
         (elements,) = slices.decode(payload, 1)
         return cls(elements)
 
@@ -237,7 +236,7 @@ class List:
         return b"quicklist"
 
     def memory_bytes(self) -> int:
-        """Estimated by sampling; what the blocks take besides, from the first and the last."""
+        """Memory usage, estimated by sampling. Block overhead is extrapolated from the first and last block."""
         ends = self.blocks[:1] + self.blocks[1:][-1:]
         of_blocks = sum(map(list_bytes, ends)) * self.size // max(1, sum(map(len, ends)))
         sample = list(map(string_bytes, spread(self.blocks)))
@@ -257,7 +256,7 @@ def _cut(elements: list[bytes]) -> list[list[bytes]]:
 
 
 def _without(block: list[bytes], element: bytes, count: int, *, left: bool) -> list[bytes]:
-    """A block less its first `count` equal elements, or its last."""
+    """A copy of a block without its first (or last) `count` matching elements."""
     kept = []
     for each in block if left else reversed(block):
         if count and each == element:

@@ -1,13 +1,12 @@
-"""INCRBYFLOAT's arithmetic: the 80-bit long double of x86, which is what Redis computes with.
+"""Emulation of the x86 80-bit long double, which Redis uses for INCRBYFLOAT.
 
-A Python float has a mantissa of 53 bits, so `0.1 + 0.2` would be answered as 0.30000000000000004 where Redis answers
-0.3. Numbers are kept as exact fractions and rounded to a mantissa of 64 bits after each step, half to even, as the
-processor does; so the result is the same on every machine.
+With a Python float's 53-bit mantissa, `0.1 + 0.2` would return 0.30000000000000004 where Redis returns 0.3. Numbers are
+therefore exact fractions, rounded half to even to a 64-bit mantissa after each step, like the hardware does. The result
+is the same on every machine.
 
-Texts and sums may have some 5,000 digits, more than `int()` and `%d` take (4,300, against quadratic time): `Decimal`
-converts them.
+Numbers can have about 5,000 digits, above the 4,300-digit limit of `int()` and `%d`, so `Decimal` converts them.
 
-Left out: subnormal numbers (below 3.4e-4932), which are rounded like any other; with 17 decimals they all show as 0.
+Subnormals (below 3.4e-4932) are rounded like normal numbers. With 17 decimals they all print as 0.
 """
 
 from __future__ import annotations
@@ -21,11 +20,10 @@ MANTISSA_BITS = 64
 MAX_EXPONENT = 16384
 """Numbers of 2**16384 and more are infinite."""
 MAX_TEXT_BYTES = 5 * 1024 - 1
-"""Longer texts are no numbers (util.c, string2ld: MAX_LONG_DOUBLE_CHARS less the NUL)."""
+"""Longer input is rejected (util.c, string2ld: MAX_LONG_DOUBLE_CHARS minus the NUL)."""
 LARGEST = Fraction(2) ** MAX_EXPONENT
 SMALLEST = Fraction(1, 2 ** (MAX_EXPONENT + 62))
-"""Half of the smallest subnormal number: this much and less is rounded to 0, which is no number to Redis unless the
-text says 0."""
+"""Half of the smallest subnormal. Nonzero input up to this magnitude underflows to 0, which Redis rejects."""
 DECIMALS = 17
 
 MAX_EXPONENT_TEXT = 20_000
@@ -48,7 +46,7 @@ LongDouble = Fraction | float
 
 
 def parse(text: bytes | bytearray) -> LongDouble | None:
-    """The number that `text` is, rounded to a long double, or None."""
+    """Parse a number and round it to a long double. Returns None if it is invalid."""
     if not text or len(text) > MAX_TEXT_BYTES:
         return None
     match = _NUMBER.match(text)
@@ -65,7 +63,7 @@ def parse(text: bytes | bytearray) -> LongDouble | None:
         return None
     digits = int(whole + fraction, base) if base == 16 else _integer(whole + fraction)
     if not digits:
-        return Fraction(0)  # whatever the exponent is: its power of ten is not to be computed
+        return Fraction(0)  # avoid computing a possibly huge power of ten
     exponent = _integer(power or b"0")
     if abs(exponent) > MAX_EXPONENT_TEXT:
         return None
@@ -103,7 +101,7 @@ def rounded(value: Fraction) -> Fraction:
 
 
 def show(value: Fraction) -> bytes:
-    """The number with at most 17 decimals, zeros at the end left off (util.c, ld2string in its human form)."""
+    """Format a number with up to 17 decimals and no trailing zeros (util.c, ld2string in human mode)."""
     scaled = round(abs(value) * 10**DECIMALS)
     whole, decimals = divmod(scaled, 10**DECIMALS)
     text = str(Decimal(whole)).encode()

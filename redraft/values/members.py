@@ -1,18 +1,15 @@
-"""Distinct byte strings in a row, found by name and by position: what sets, hashes and sorted sets are made of.
+"""Distinct byte strings with lookup by value and by position: the base of sets, hashes and sorted sets.
 
-Theory. Redis draws a random member from its hash table and scans it by bucket; a Python dict offers neither. So the
-members stand in a list, and dicts tell the position of each. To remove one, the last moves into its place. That makes
-every operation O(1), and the order a function of the commands alone (the same on every replica, and kept on disk). A
-scan has an order of its own (`values.scan_order`).
+Unlike Redis's hash table, a Python dict supports neither random sampling nor cursor scans. Members are therefore kept
+in a list, with dicts that map each to its position. Removal moves the last member into the gap. Every operation is
+O(1), and the order depends only on the commands, so it is the same on all replicas and is preserved on disk. Scans use
+a separate order (`values.scan_order`).
 
-The dicts come in three sizes. Up to `LINEAR_MEMBERS` there is none: to look through a short list is as fast, and most
-collections are short. Then there is one. Beyond `ONE_SEGMENT_MEMBERS` there are 64, because a dict that grows is copied
-at once: 60 to 190 ms for one of a million keys, in which no client would be served. The form affects only time and
-memory.
+Up to `LINEAR_MEMBERS` there is no index: most collections are small, and a linear search is as fast. Up to
+`ONE_SEGMENT_MEMBERS` the index is one dict. Above that it is 64 dicts, because resizing a dict of a million keys would
+block clients for 60 to 190 ms. The layout affects only speed and memory.
 
-Invariants (`check`): members are distinct; the index, where there is one, has exactly the position of each member.
-
-What this leaves out: what belongs to a member (the hash's values), encodings, the form on disk.
+Invariants (`check`): members are distinct; the index, if present, maps exactly the members to their positions.
 """
 
 from __future__ import annotations
@@ -23,12 +20,12 @@ from redraft.values.scan_order import PLACES, ScanOrder
 from redraft.values.sizes import SLOT_BYTES, list_bytes, numbers_bytes, object_bytes, strings_bytes, table_bytes
 
 LINEAR_MEMBERS = 16
-"""Up to here there is no index."""
+"""Collections up to this size have no index."""
 ONE_SEGMENT_MEMBERS = 16_384
-"""Up to here the index is one dict. (To split one of this size takes about 3 ms.)"""
+"""Up to this size the index is a single dict. Splitting it takes about 3 ms."""
 SEGMENTS = 64
 SEGMENT_SHIFT = 57
-"""A segment is named by high bits of a member's hash, since a dict places its keys by the low ones."""
+"""The high bits of a member's hash select its segment, because dicts index by the low bits."""
 
 
 class Members:
@@ -37,11 +34,11 @@ class Members:
     __slots__ = ("_mask", "_scan_order", "_segments", "compact", "counted_bytes", "members")
 
     def __init__(self, members: list[bytes] | None = None) -> None:
-        """`members` are distinct, and this object takes over the list."""
+        """Takes ownership of `members`, which must be distinct."""
         self.members: list[bytes] = [] if members is None else members
-        """In order; for reading only."""
+        """The members by position. Read-only."""
         self.compact = True
-        """Whether Redis would hold it in the smaller of its encodings, which it leaves for good once it has grown."""
+        """Whether Redis would use the compact encoding. A collection that outgrows it never converts back."""
         self.counted_bytes = 0
         self._segments: list[dict[bytes, int]] = []
         self._mask = 0
@@ -51,10 +48,10 @@ class Members:
     def __len__(self) -> int:
         return len(self.members)
 
-    # Looking.
+    # Queries.
 
     def position(self, member: bytes) -> int:
-        """Where the member stands, or -1."""
+        """The member's position, or -1 if it is absent."""
         if self._segments:
             return self._segments[hash(member) >> SEGMENT_SHIFT & self._mask].get(member, -1)
         return self.members.index(member) if member in self.members else -1
@@ -65,7 +62,7 @@ class Members:
         return member in self.members
 
     def common(self, others: list[bytes]) -> list[bytes]:
-        """Those of `others` that are members, in their order."""
+        """The items of `others` that are members, in their original order."""
         segments, mask = self._segments, self._mask
         if mask:
             return [other for other in others if other in segments[hash(other) >> SEGMENT_SHIFT & mask]]
@@ -73,17 +70,17 @@ class Members:
         return [other for other in others if other in held]
 
     def lacking(self, others: list[bytes]) -> list[bytes]:
-        """Those of `others` that are no members, in their order."""
+        """The items of `others` that are not members, in their original order."""
         segments, mask = self._segments, self._mask
         if mask:
             return [other for other in others if other not in segments[hash(other) >> SEGMENT_SHIFT & mask]]
         held = segments[0] if segments else self.members
         return [other for other in others if other not in held]
 
-    # Changing.
+    # Updates.
 
     def append(self, member: bytes) -> None:
-        """Add a member that is not there yet, at the end."""
+        """Append a new member."""
         members = self.members
         position = len(members)
         members.append(member)
@@ -97,7 +94,7 @@ class Members:
             self._scan_order.add(member)
 
     def extend(self, members: list[bytes]) -> None:
-        """Add distinct members that are not there yet, at the end."""
+        """Append distinct new members."""
         position = len(self.members)
         self.members += members
         if self._segments and (self._mask or len(self.members) <= ONE_SEGMENT_MEMBERS):
@@ -111,7 +108,7 @@ class Members:
                 self._scan_order.add(member)
 
     def discard(self, member: bytes) -> int:
-        """Remove a member; the position at which the last one stands now (its own, if it was the last), or -1."""
+        """Remove a member by moving the last one into its position. Returns that position, or -1 if it is absent."""
         position = self.position(member)
         if position < 0:
             return -1
@@ -128,7 +125,7 @@ class Members:
         return position
 
     def put_back(self, member: bytes, position: int) -> None:
-        """Undo `discard`, which has answered this position, with the members as they were left by it."""
+        """Undo the `discard` that returned `position`. Later changes must have been undone already."""
         order, self._scan_order = self._scan_order, None
         if position == len(self.members):
             self.append(member)
@@ -142,8 +139,7 @@ class Members:
             self._scan_order = order
 
     def release(self, count: int) -> int:
-        """Free up to `count` (at least 1) members of a value that is not needed any more; return how many were
-        freed."""
+        """Free up to `count` (at least 1) members of a discarded value and return the number freed."""
         tail = self.members[-count:]
         del self.members[-count:]
         if self._segments:
@@ -156,8 +152,8 @@ class Members:
     # Scanning.
 
     def scan(self, cursor: int, count: int) -> tuple[list[int], int]:
-        """The positions that a scan sees next, about `count`, and its next cursor: 0 at its begin and at its end. They
-        may be none although the scan goes on."""
+        """Return the positions of about `count` members and the next cursor. Cursor 0 starts and ends a scan. A page
+        may be empty before the end."""
         order = self._scan_order
         if order is None:
             order = self._scan_order = ScanOrder(len(self.members))
@@ -167,10 +163,10 @@ class Members:
         found, following = order.members_from(cursor if cursor < PLACES else 0, count)
         return list(map(self.position, found)), following
 
-    # The whole.
+    # Whole-collection operations.
 
     def are_distinct(self) -> bool:
-        """Whether the members given to the constructor are what it demands; to be asked before any change."""
+        """Whether the members passed to the constructor are distinct. Valid only before the first change."""
         indexed = sum(map(len, self._segments)) if self._segments else len(set(self.members))
         return indexed == len(self.members)
 
@@ -217,5 +213,5 @@ class Members:
 
 
 def longest(items: Iterable[bytes]) -> int:
-    """The length of the longest, 0 if there is none."""
+    """The length of the longest item, or 0 if there are none."""
     return max(map(len, items), default=0)

@@ -1,5 +1,4 @@
-"""What the disk forms of collections are made of: parts, each a msgpack object behind its length (4 bytes, little
-endian), until the payload ends."""
+"""Framing for collection payloads: a sequence of msgpack objects, each prefixed with a 4-byte little-endian length."""
 
 from __future__ import annotations
 
@@ -16,20 +15,20 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def part(value: Any) -> bytes:
-    """One part."""
+    """Encode a value as one length-prefixed part."""
     body = _encode(value)
     return _LENGTH.pack(len(body)) + body
 
 
 def parts(payload: bytes, start: int) -> Iterator[memoryview]:
-    """The msgpack of each part from `start` on. Raises DamagedDataError."""
+    """Yield the msgpack body of each part from offset `start`. Raises DamagedDataError."""
     view = memoryview(payload)
     while start < len(view):
         if start + _LENGTH.size > len(view):
-            raise DamagedDataError("a collection ends inside the length of a part")
+            raise DamagedDataError("a collection has a truncated length prefix")
         (length,) = _LENGTH.unpack_from(view, start)
         start += _LENGTH.size
         if start + length > len(view):
-            raise DamagedDataError("a collection ends inside a part")
+            raise DamagedDataError("a collection has a truncated part")
         yield view[start : start + length]
         start += length

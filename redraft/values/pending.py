@@ -1,12 +1,11 @@
-"""The pending entries of a consumer group, in order of their ids: those that were delivered and not yet acknowledged.
+"""A consumer group's pending entries list (PEL): delivered but unacknowledged entries, sorted by id.
 
-Theory. They stand in chunks of neighbouring ids, as a stream's entries stand in nodes, and a chunk belongs to one map,
-named by its `epoch`: a map that was frozen or copied has a new epoch, and copies a chunk that it still shares before it
-changes it. So freezing a million of them copies some thousand pointers. (A dict of a million takes 24 ms to copy, and
-100 where the memory for it is new to the process.)
+Entries are stored in copy-on-write chunks of adjacent ids. A chunk's `epoch` identifies the map that owns it. Freezing
+or copying a map gives it a new epoch, so it copies a shared chunk before modifying it. Freezing a million entries thus
+copies a few thousand pointers, whereas copying a dict would take 24 ms, or 100 ms in newly mapped memory.
 
-Invariants (`check`): ids ascend within a chunk and from one to the next; no chunk is empty; a chunk's ids are at or
-above its bound in `_bounds`, and below the next one's.
+Invariants (`check`): ids ascend within and across chunks; no chunk is empty; a chunk's ids are at or above its bound in
+`_bounds` and below the next bound.
 """
 
 from __future__ import annotations
@@ -28,11 +27,11 @@ class Pending(NamedTuple):
 
     consumer: bytes
     delivered_ms: int
-    """When it was delivered last."""
+    """The time of the last delivery."""
     deliveries: int
 
     def delivered_again(self) -> int:
-        """How often it was delivered after one more time; the count wraps round as Redis's does."""
+        """The delivery count plus one, wrapping on overflow as in Redis."""
         return self.deliveries + 1 if self.deliveries < INT64_MAX else INT64_MIN
 
 
@@ -55,8 +54,7 @@ class Chunk:
 
 
 def within(runs: list[Run], start: int, end: int) -> list[Run]:
-    """Of runs that stand one behind the other, those that begin at positions from `start` up to but not including
-    `end`.
+    """The runs whose start offset in the concatenation of all runs lies in [`start`, `end`).
 
     >>> within([b"abc", b"de", b"f"], 1, 5)
     [b'de']
@@ -80,7 +78,7 @@ class PendingEntries:
         self._epoch = object()
         self._chunks: list[Chunk] = []
         self._bounds: list[int] = []
-        """The id that each chunk began with."""
+        """The lower bound of the ids in each chunk."""
         self._size = 0
 
     def __len__(self) -> int:
@@ -104,7 +102,7 @@ class PendingEntries:
         return self._chunks[place].states[position] if position >= 0 else None
 
     def irange(self, minimum: int, maximum: int) -> Iterator[int]:
-        """The ids from `minimum` to `maximum`, both included, as SortedList's. The map must not change meanwhile."""
+        """Iterate over the ids from `minimum` to `maximum` inclusive. Any change invalidates the iterator."""
         for place in range(max(bisect_right(self._bounds, minimum) - 1, 0), len(self._chunks)):
             ids = self._chunks[place].ids
             if ids[0] > maximum:
@@ -113,11 +111,11 @@ class PendingEntries:
 
     @property
     def ends(self) -> tuple[int, int]:
-        """The first id and the last; there must be one."""
+        """The first and last id. The map must not be empty."""
         return self._chunks[0].ids[0], self._chunks[-1].ids[-1]
 
     def put(self, number: int, state: Pending) -> None:
-        """Give an id a state."""
+        """Insert or update an entry."""
         place, position = self._find(number)
         if position >= 0:
             self._own(place).states[position] = state
@@ -165,7 +163,7 @@ class PendingEntries:
         self._size = sum(map(len, chunks))
 
     def release(self, count: int) -> int:
-        """Free some of the last entries, `count` or a few more, of a map that is not needed any more; how many."""
+        """Free about `count` entries of a discarded map, in whole chunks, and return the number freed."""
         released = 0
         while self._chunks and released < count:
             released += len(self._chunks.pop())
@@ -173,7 +171,7 @@ class PendingEntries:
         return released
 
     def share(self) -> list[Chunk]:
-        """The present chunks. They will not change: from now on this map copies a chunk before it changes it."""
+        """Return a snapshot of the chunks, which become copy-on-write."""
         self._epoch = object()
         return self._chunks.copy()
 
@@ -186,13 +184,13 @@ class PendingEntries:
         return twin
 
     def copy(self) -> Self:
-        """An independent map. Both copy the chunks that they change."""
+        """Return an independent copy. Chunks are shared copy-on-write."""
         twin = type(self)()
         twin._chunks, twin._bounds, twin._size = self.share(), self._bounds.copy(), self._size
         return twin
 
     def _find(self, number: int) -> tuple[int, int]:
-        """The chunk that may hold an id (-1: it is below all) and its position there (-1: it is not)."""
+        """Return an id's chunk index (-1 if it precedes all chunks) and its offset there (-1 if it is absent)."""
         place = bisect_right(self._bounds, number) - 1
         if place < 0:
             return -1, -1

@@ -1,20 +1,18 @@
-"""The members of a collection by place: the order in which SSCAN, HSCAN and ZSCAN walk through them.
+"""The order in which SSCAN, HSCAN and ZSCAN return a collection's members.
 
-Theory. As for the keys of a database (`keyspace.scan_index`), a member's *place* is computed from its bytes alone, and
-a cursor is the place where the scan goes on. So a member that is there from the first call to the last is seen,
-whatever happens to the others: also if a command replaces the whole collection, and on another node.
+As with keys (`keyspace.scan_index`), a member's *scan position* depends only on its bytes, and the cursor is the next
+position. Every member that exists throughout a scan is therefore returned, even if the collection is replaced or the
+scan continues on another node.
 
-An order is made when a collection is scanned first, and kept from then on; a collection that nobody scans has none. It
-is a row of small *parts*, each with the members from one place to the next, unsorted: to add, remove or find one costs
-1 or 2 µs, and 10 bytes a member. A part that has grown is parted in two.
+The index is built on the first scan and maintained from then on. It is a list of small unsorted buckets, each covering
+a range of positions and split in two when it grows. It costs 1 to 2 µs per operation and 10 bytes per member.
 
-To find the places of a million members takes half a second. So they are placed a few thousand at each call, from the
-last position down, and until that is done a scan is answered "nothing yet, go on here". Only a scan that is under way
-when it comes upon a collection without an order has them placed at once: else it might never end where the collection
-is replaced again and again.
+Indexing a million members takes half a second, so each call indexes a few thousand, from the end of the member list,
+and returns an empty page until all are done. A scan already in progress that finds no index builds it in one step;
+otherwise it might never finish on a collection that keeps being replaced.
 
-Invariants (`check`): the order has exactly the members from position `unplaced` on; each part has places from its start
-on and below the next one's.
+Invariants (`check`): the index has exactly the members from list index `unplaced` onward; each bucket has only
+positions from its start up to the next bucket's start.
 """
 
 from __future__ import annotations
@@ -23,45 +21,45 @@ from bisect import bisect_right
 from zlib import crc32
 
 PLACES = 1 << 32
-"""Places are numbers below this."""
+"""The exclusive upper bound of scan positions."""
 PART_MEMBERS = 64
 PLACED_MEMBERS = 8192
-"""Members that one call places: about 5 ms."""
+"""The number of members indexed per call, in about 5 ms."""
 
 
 def place_of(member: bytes) -> int:
-    """Where a member stands in the order of a scan; never 0, at which a scan begins and ends."""
+    """A member's scan position. Never 0, the cursor that starts and ends a scan."""
     return crc32(member) or 1
 
 
 class ScanOrder:
-    """Members by place, as the owner of `members` tells of each change."""
+    """Members indexed by scan position. The owning collection reports every change."""
 
     __slots__ = ("_parts", "_starts", "unplaced")
 
     def __init__(self, members: int) -> None:
         self.unplaced = members
-        """The members at positions below this are not in the order yet."""
+        """Members below this list index are not indexed yet."""
         self._starts = list(range(0, PLACES, PLACES // (members * 2 // PART_MEMBERS + 1) + 1))
         self._parts: list[list[bytes]] = [[] for _ in self._starts]
 
     def add(self, member: bytes) -> None:
-        """Add a member that stands behind all others."""
+        """Index a member that was appended to the collection."""
         at = bisect_right(self._starts, place_of(member)) - 1
         part = self._parts[at]
         part.append(member)
-        # Members with the same place cannot be divided. Trying only at each doubling keeps many of them cheap.
+        # Members with equal positions cannot be split. Retrying only at each doubling keeps collisions cheap.
         if len(part) >= PART_MEMBERS and not len(part) & len(part) - 1:
             self._divide(at)
 
     def discard(self, member: bytes, position: int, last: bytes, count: int) -> None:
-        """Take note that a member was removed, that the last one stands at its position now, and how many are left."""
+        """Record that `member` was removed, `last` moved to its `position`, and `count` members remain."""
         if position >= self.unplaced:
             self._remove(member)
         elif count < self.unplaced:
             self.unplaced = count
         else:
-            self._remove(last)  # it is placed again when its new position is reached
+            self._remove(last)  # indexed again when the build reaches its new list index
 
     def _remove(self, member: bytes) -> None:
         self._parts[bisect_right(self._starts, place_of(member)) - 1].remove(member)
@@ -75,16 +73,18 @@ class ScanOrder:
             self._starts.insert(at + 1, middle)
 
     def settle(self, members: list[bytes], *, at_once: bool) -> None:
-        """Place some more of the members, or all."""
+        """Index the next batch of members, or all of them with `at_once`."""
         first = 0 if at_once else max(self.unplaced - PLACED_MEMBERS, 0)
         for member in members[first : self.unplaced]:
             self.add(member)
         self.unplaced = first
 
     def members_from(self, place: int, count: int) -> tuple[list[bytes], int]:
-        """`count` members (at least 1) from a place on, or some more where several have one place; and the place where
-        to go on, 0 at the end. Until all members are placed, it returns none of them, and the place at which to ask
-        again."""
+        """Return `count` members (at least 1) from a scan position, and the next cursor, which is 0 at the end.
+
+        There may be extra members that share the last position. Until the index is complete, the page is empty and the
+        cursor does not advance.
+        """
         if self.unplaced:
             return [], max(place, 1)
         found: list[bytes] = []
@@ -100,7 +100,7 @@ class ScanOrder:
         return found, 0
 
     def release(self, count: int) -> None:
-        """Forget about so many members or some more, of a value that is not needed any more."""
+        """Free roughly `count` or more entries of a discarded index."""
         del self._parts[-(count // PART_MEMBERS + 1) * 2 :]
 
     def check(self, members: list[bytes]) -> None:

@@ -1,7 +1,7 @@
-"""Sets: `Members`, and nothing beside them.
+"""The set type, a thin layer over `Members`.
 
-Redis 7.0 holds a set as an intset while all its members are integers and they are few, and as a hash table from then
-on. Here that difference is one flag, which OBJECT ENCODING, DUMP and SSCAN ask for.
+Redis 7.0 uses an intset for a small set of integers, and a hash table once it outgrows that. Here the encoding is only
+a flag, read by OBJECT ENCODING, DUMP and SSCAN.
 """
 
 from __future__ import annotations
@@ -30,12 +30,12 @@ class Set(Members):
     tag: ClassVar[int] = codec.TAG_SET
 
     def __init__(self, members: list[bytes] | None = None, limits: Thresholds = DEFAULT) -> None:
-        """`members` are distinct, and the set takes over the list."""
+        """Takes ownership of `members`, which must be distinct."""
         super().__init__(members)
         self.compact = fits_intset(self.members, limits)
 
     def add(self, member: bytes, limits: Thresholds) -> bool:
-        """Add a member; whether it is new."""
+        """Add a member and return whether it is new."""
         if member in self:
             return False
         self.append(member)
@@ -44,7 +44,7 @@ class Set(Members):
         return True
 
     def remove(self, member: bytes) -> bool:
-        """Remove a member; whether it was there."""
+        """Remove a member and return whether it existed."""
         return self.discard(member) >= 0
 
     def pop(self, position: int) -> bytes:
@@ -58,11 +58,11 @@ class Set(Members):
         self.compact = fits_intset(members, limits)
 
     def freeze(self) -> slices.FrozenRows:
-        """A copy to encode later: about 4 ms for a million members."""
+        """Snapshot the set for later encoding. A million members take about 4 ms."""
         return slices.FrozenRows(self.members.copy())
 
     def copy(self) -> Self:
-        """An independent set."""
+        """Return an independent copy."""
         twin = type(self)()
         self._copy_into(twin)
         twin.compact = self.compact
@@ -75,17 +75,17 @@ class Set(Members):
         return found
 
     def join(self, other: Self) -> None:
-        """Add the members of the next portion, none of which is here."""
+        """Append the next portion, whose members must all be new."""
         self.extend(other.members)
         self.compact = self.compact and other.compact
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
-        """The set whose pieces joined to `payload`. Raises DamagedDataError."""
+        """Decode a set from its payload. Raises DamagedDataError."""
         (members,) = slices.decode(payload, 1)
         read = cls(members)
         if not read.are_distinct():
-            raise DamagedDataError("a set has a member twice")
+            raise DamagedDataError("a set has a duplicate member")
         return read
 
     def encoding(self) -> bytes:
@@ -93,7 +93,7 @@ class Set(Members):
         return b"intset" if self.compact else b"hashtable"
 
     def memory_bytes(self) -> int:
-        """Estimated by sampling."""
+        """Memory usage, estimated by sampling."""
         return self.memory_of_members()
 
 

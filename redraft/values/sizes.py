@@ -1,10 +1,10 @@
-"""What objects take in memory, with what the allocators add.
+"""Memory sizes of Python objects, including allocator overhead.
 
-Theory. `sys.getsizeof` tells what an object asks for. Python's allocator rounds that up to 16 bytes; the C library's,
-from which all comes that is larger than 512 bytes, needs 8 bytes besides. For short strings, which is what most data
-are, that is up to a fifth. What a list or a dictionary has room in is allocated apart from the object itself.
+`sys.getsizeof` reports the requested size. Python's allocator rounds it up to a multiple of 16 bytes. Above 512 bytes
+the C allocator is used, which adds another 8. For short strings, the most common data, the overhead is up to 20%. Lists
+and dicts allocate their storage separately from the object.
 
-Strings of up to one byte take nothing: Python has each of them once. The same is true of small integers.
+Strings of at most one byte and small integers are interned, so they count as 0.
 """
 
 from __future__ import annotations
@@ -16,24 +16,24 @@ from typing import Any, TypeVar
 Member = TypeVar("Member")
 
 STRING_BYTES = sys.getsizeof(b"")
-"""A `bytes` object without its content."""
+"""The size of an empty `bytes` object."""
 NUMBER_BYTES = 32
-"""A float, or an integer of less than 60 bits that is not small."""
+"""The size of a float, or of a non-interned integer below 60 bits."""
 SMALL_INTEGERS = 257
 """How many integers, from 0 on, Python keeps as shared objects."""
 SLOT_BYTES = 8.5
-"""An object's place in a list that grows: it has up to an eighth more room than it needs."""
+"""The average size of a list entry. Growing lists over-allocate by up to an eighth."""
 POOLED_BYTES = 512 if sys.getallocatedblocks() else 0
-"""Up to here it is Python's allocator, unless it was told to use the C library's (`PYTHONMALLOC`)."""
+"""The largest size served by Python's allocator; 0 if `PYTHONMALLOC` selects the C allocator."""
 SAMPLE = 16
-"""Objects that an estimate looks at."""
+"""The number of objects sampled for an estimate."""
 
 _LIST_BYTES = sys.getsizeof([])
 _TABLE_BYTES = sys.getsizeof({})
 
 
 def allocated(size: int) -> int:
-    """What the allocator takes for so many bytes that belong together.
+    """The memory consumed by one allocation of `size` bytes.
 
     >>> allocated(33), allocated(513)
     (48, 528)
@@ -42,7 +42,7 @@ def allocated(size: int) -> int:
 
 
 def string_bytes(string: bytes) -> int:
-    """What a string takes.
+    """The memory used by a string.
 
     >>> string_bytes(b"hello"), string_bytes(b"1")
     (48, 0)
@@ -51,16 +51,15 @@ def string_bytes(string: bytes) -> int:
 
 
 def strings_bytes(strings: Sequence[bytes], more: int = 0) -> int:
-    """What the strings of a list take, estimated, or would take if each were longer by so many bytes. The list itself
-    is not included."""
+    """Estimate the memory of the strings in a list, with `more` bytes added to each. Excludes the list itself."""
     sample = strings[:: max(1, len(strings) // SAMPLE)]
     sizes = [allocated(STRING_BYTES + more + len(each)) for each in sample if len(each) + more > 1]
     return all_bytes(sizes, len(sample), len(strings))
 
 
 def all_bytes(sizes: Sequence[int], looked_at: int, count: int) -> int:
-    """What `count` members take, given the sizes of those that were looked at, zeros left out. The largest counts once:
-    it may be the only one of its kind.
+    """Extrapolate the size of `count` members from the nonzero `sizes` in a sample of `looked_at` members. The largest
+    counts only once, since it may be an outlier.
 
     >>> all_bytes([1000, 10, 10], 3, 100)
     1990
@@ -70,7 +69,7 @@ def all_bytes(sizes: Sequence[int], looked_at: int, count: int) -> int:
 
 
 def spread(parts: Sequence[Sequence[Member]]) -> list[Member]:
-    """Some members, from all over a collection that has them in parts.
+    """An evenly spaced sample from a collection stored in parts.
 
     >>> spread([range(100), range(100, 200)])
     [0, 12, 24, 36, 48, 60, 72, 84, 96, 100, 112, 124, 136, 148, 160, 172, 184, 196]
@@ -81,20 +80,20 @@ def spread(parts: Sequence[Sequence[Member]]) -> list[Member]:
 
 
 def numbers_bytes(count: int) -> int:
-    """What the integers from 0 up to but not including `count` take."""
+    """The memory used by the integers in `range(count)`."""
     return NUMBER_BYTES * max(0, count - SMALL_INTEGERS)
 
 
 def object_bytes(held: object) -> int:
-    """What an object takes that has no separately allocated storage."""
+    """The memory used by an object without separately allocated storage."""
     return allocated(sys.getsizeof(held))
 
 
 def list_bytes(held: list[Any] | bytearray) -> int:
-    """What a list takes, without what is in it; or a buffer of bytes."""
+    """The memory used by a bytearray, or by a list excluding its elements."""
     return allocated(_LIST_BYTES) + allocated(sys.getsizeof(held) - _LIST_BYTES)
 
 
 def table_bytes(held: dict[Any, Any]) -> int:
-    """What a dictionary takes, without what is in it."""
+    """The memory used by a dict, excluding its keys and values."""
     return allocated(_TABLE_BYTES) + allocated(sys.getsizeof(held) - _TABLE_BYTES)

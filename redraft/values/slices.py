@@ -1,4 +1,4 @@
-"""The form on disk of collections whose members are alike, made and read in slices.
+"""The on-disk format of lists, sets, hashes and sorted sets, which is encoded and decoded in slices.
 
 ```
 1 byte      version, 1
@@ -6,9 +6,9 @@
 then        slices: each a part (`values.parts`), an array of items
 ```
 
-An item is a byte string here; a sorted set's is a pair. Several rows of equal length (a hash's fields and its values)
-are interleaved: the first of each, the second of each… A slice holds a few dozen members, so that it takes some 10 µs
-to make; one whose strings are long is cut into its items.
+An item is a byte string, or a (score, member) pair in a sorted set. Parallel lists, such as a hash's fields and values,
+are interleaved. A slice holds a few dozen members and takes about 10 µs to encode. If its strings are long, each item
+gets its own slice.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from redraft.values.parts import part, parts
 VERSION = 1
 SLICE_MEMBERS = 64
 SLICE_BYTES = 32 * 1024
-"""A slice of more than this is cut into its items."""
+"""A larger slice is split into one slice per item."""
 
 _HEADER = struct.Struct("<BI")
 _strings = msgspec.msgpack.Decoder(list[bytes]).decode
@@ -35,8 +35,8 @@ Item = TypeVar("Item")
 
 
 class FrozenRows:
-    """Rows of equal length as of one instant. This object owns the rows, and drops each member once it is encoded: the
-    value may be deleted meanwhile, and freeing a million strings at once would stall the node."""
+    """A snapshot of parallel lists. It owns them and drops each member once encoded: the value may have been deleted in
+    the meantime, and freeing a million strings at once would stall the node."""
 
     __slots__ = ("_rows",)
 
@@ -44,7 +44,7 @@ class FrozenRows:
         self._rows = rows
 
     def pieces(self) -> Iterator[bytes]:
-        """The payload in pieces. To be called once."""
+        """Encode the payload incrementally. Call only once."""
         rows = self._rows
         count = len(rows[0])
         yield header(count)
@@ -58,12 +58,12 @@ class FrozenRows:
 
 
 def header(count: int) -> bytes:
-    """What the payload of `count` members begins with."""
+    """The payload header for `count` members."""
     return _HEADER.pack(VERSION, count)
 
 
 def slices(items: Sequence[Any], size: int) -> Iterator[bytes]:
-    """Items whose strings are `size` bytes together: one slice, or one of each."""
+    """Encode items totaling `size` bytes as one slice, or as one slice each if they are too large."""
     if size <= SLICE_BYTES:
         yield part(items)
     else:
@@ -72,7 +72,7 @@ def slices(items: Sequence[Any], size: int) -> Iterator[bytes]:
 
 
 def decode(payload: bytes, rows: int) -> list[list[bytes]]:
-    """The rows whose pieces joined to `payload`. Raises DamagedDataError."""
+    """Decode a payload into `rows` parallel lists. Raises DamagedDataError."""
     items = decode_items(payload, _strings, rows)
     return [items] if rows == 1 else [items[number::rows] for number in range(rows)]
 
@@ -80,16 +80,16 @@ def decode(payload: bytes, rows: int) -> list[list[bytes]]:
 def decode_items(payload: bytes, decode_slice: Callable[[memoryview], list[Item]], rows: int = 1) -> list[Item]:
     """The items of all slices, `rows` of them for each member. Raises DamagedDataError."""
     if len(payload) < _HEADER.size:
-        raise DamagedDataError("a collection ends inside its header")
+        raise DamagedDataError("a collection has a truncated header")
     version, count = _HEADER.unpack_from(payload)
     if version != VERSION:
-        raise DamagedDataError(f"a collection is of the unknown version {version}")
+        raise DamagedDataError(f"a collection has unknown format version {version}")
     items: list[Item] = []
     for each in parts(payload, _HEADER.size):
         try:
             items += decode_slice(each)
         except msgspec.DecodeError as error:
-            raise DamagedDataError(f"a slice of a collection is damaged: {error}") from error
+            raise DamagedDataError(f"a collection has a corrupt slice: {error}") from error
     if len(items) != rows * count:
-        raise DamagedDataError(f"a collection has {len(items)} items where {rows} x {count} are told")
+        raise DamagedDataError(f"a collection has {len(items)} items, expected {rows} x {count}")
     return items

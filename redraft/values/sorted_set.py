@@ -1,27 +1,22 @@
-"""Sorted sets: `Members` with a score each, and the order of both.
+"""The sorted set type.
 
-Theory. Redis holds a sorted set twice: a hash table tells a member's score, a skip list tells what stands where. Here
-`Members` with a row of scores beside it is the one, and a `SortedList` of *places* is the other: a list of lists of a
-thousand or so, which is searched in O(log n) comparisons at C speed, and whose index of positions, a tree of the lists'
-lengths, answers for ranks. A change costs that index O(log(n/1000)); it is made anew when a list is split or joined,
-at the next question for a rank (0.3 ms for a million members, once in hundreds of changes).
+Redis pairs a hash table with a skip list. Here `Members` and a parallel list of scores replace the hash table, and a
+`SortedList` of sort keys replaces the skip list. It holds sublists of about a thousand items, searches them in O(log n)
+comparisons in C, and answers rank queries from a tree of sublist lengths. Updating that tree is O(log(n/1000)). After a
+sublist splits or merges, once in hundreds of changes, the next rank query rebuilds it (0.3 ms per million members).
 
-A place is nine bytes that are in order as scores are, and then the member. In a large set most of the time goes into
-cache misses. Comparing two strings causes half as many as comparing two tuples of a float and a string, so a change
-takes 16 µs instead of 21.
+A sort key is a nine-byte order-preserving encoding of the score, followed by the member. Cache misses dominate in large
+sets, and comparing strings causes half as many as comparing (float, string) tuples: an update takes 16 µs instead of
+21.
 
-Ranges are `range`s of positions in the order, *spans*: counting is `len`, a limit is arithmetic, and only what is
-wanted is walked over.
+A *span* is a `range` of ranks, so counting and LIMIT are arithmetic and only the requested members are visited.
 
-Invariants (`check`): the order has exactly the places of members and scores; no score is NaN or -0.
+Negative zero is stored as zero. Redis keeps the sign only in large sets, by a configurable threshold, but replicated
+state must not depend on a node's configuration.
 
-A zero's sign is dropped when it is stored. Redis drops it from small sets and keeps it in large ones, by a boundary
-that is configured; but what is stored may not depend on a configuration, which every node has of its own.
+On disk (`values.slices`), the (score, member) pairs are in order, so loading needs no sort.
 
-On disk (`values.slices`): a sorted set's pairs of a score, a double, and a member, in order, so that nothing has to be
-sorted when it is loaded.
-
-What this leaves out: replies, and how bounds are written in commands.
+Invariants (`check`): the sorted list has exactly the sort keys of the members; no score is NaN or -0.
 """
 
 from __future__ import annotations
@@ -45,17 +40,17 @@ from redraft.values.slices import SLICE_MEMBERS, decode_items, header, slices
 from redraft.values.thresholds import DEFAULT, Thresholds
 
 ORDER_BYTES = 432
-"""Memory of an order with nothing in it."""
+"""The memory used by an empty SortedList."""
 
 _pairs = msgspec.msgpack.Decoder(list[tuple[float, bytes]]).decode
 
 Pair = tuple[float, bytes]
-"""A score and its member, as they are ordered."""
+"""(score, member), which compares in sorted set order."""
 NOTHING = range(0)
 """The empty span."""
 
 SCORE_BYTES = 9
-"""The length of a place without its member."""
+"""The length of the score prefix of a sort key."""
 _place_of_positive = struct.Struct(">Bd").pack
 _place_of_negative = struct.Struct(">BQ").pack
 _score_at = struct.Struct(">d").unpack_from
@@ -64,7 +59,7 @@ _ALL_BITS = (1 << 64) - 1
 
 
 def place_of(score: float, member: bytes = b"") -> bytes:
-    """Where a pair stands: the bytes of places are in order as pairs are. Without a member, where its score begins."""
+    """Encode an order-preserving sort key. Without a member, it is the lowest key for that score."""
     if score >= 0:
         return _place_of_positive(1, score) + member
     (bits,) = _bits_at(_place_of_positive(0, score), 1)
@@ -72,7 +67,7 @@ def place_of(score: float, member: bytes = b"") -> bytes:
 
 
 def pair_at(place: bytes) -> Pair:
-    """The score and the member that stand at a place."""
+    """Decode a sort key into (score, member)."""
     if place[0]:
         return _score_at(place, 1)[0], place[SCORE_BYTES:]
     (bits,) = _bits_at(place, 1)
@@ -89,28 +84,28 @@ class ScoreBound:
 
 @dataclass(frozen=True, slots=True)
 class LexBound:
-    """One end of a range of members: at `member`, or where `side` is not 0, before (-1) or after (1) all members."""
+    """One end of a lexicographic range: `member`, or minus or plus infinity if `side` is -1 or 1."""
 
     side: int
     member: bytes = b""
     exclusive: bool = False
 
     def is_below(self, member: bytes) -> bool:
-        """Whether a range that begins here has the member."""
+        """Whether `member` satisfies this as a lower bound."""
         if self.side:
             return self.side < 0
         return self.member < member or (self.member == member and not self.exclusive)
 
     def is_above(self, member: bytes) -> bool:
-        """Whether a range that ends here has the member."""
+        """Whether `member` satisfies this as an upper bound."""
         if self.side:
             return self.side > 0
         return member < self.member or (self.member == member and not self.exclusive)
 
 
 class FrozenPairs:
-    """Pairs as of one instant. This object owns the list, and drops each place once it is encoded: the value may be
-    deleted meanwhile, and freeing a million places at once would stall the node."""
+    """A snapshot of a sorted set. It owns the list and drops each sort key once encoded: the value may have been
+    deleted in the meantime, and freeing a million keys at once would stall the node."""
 
     __slots__ = ("_places",)
 
@@ -118,7 +113,7 @@ class FrozenPairs:
         self._places = places
 
     def pieces(self) -> Iterator[bytes]:
-        """The payload in pieces. To be called once."""
+        """Encode the payload incrementally. Call only once."""
         places = self._places
         yield header(len(places))
         freed = [b""] * SLICE_MEMBERS
@@ -145,33 +140,33 @@ class SortedSet(Members):
     tag: ClassVar[int] = codec.TAG_ZSET
 
     def __init__(self, pairs: list[Pair] | None = None, limits: Thresholds = DEFAULT) -> None:
-        """`pairs` have distinct members and no score that is NaN or -0; in order is fastest."""
+        """`pairs` must have distinct members and no NaN or -0 scores. Sorted input is fastest."""
         pairs = pairs or []
         super().__init__([member for _, member in pairs])
         self.scores: list[float] = [score for score, _ in pairs]
-        """The score of each of `members`; for reading only."""
+        """The scores, parallel to `members`. Read-only."""
         self._order: SortedList[bytes] = SortedList([place_of(score, member) for score, member in pairs])
         self.compact = fits_listpack(self.members, limits)
 
     @classmethod
     def of(cls, scores: dict[bytes, float]) -> Self:
-        """The sorted set of these scores, zeros of either sign among them."""
+        """Build a sorted set from scores by member, normalizing -0 to 0."""
         return cls([(score + 0.0, member) for member, score in scores.items()])
 
     # One member.
 
     def maybe_score(self, member: bytes) -> float | None:
-        """The member's score, if it is one. O(1)."""
+        """The member's score, or None if it is absent. O(1)."""
         position = self.position(member)
         return self.scores[position] if position >= 0 else None
 
     def maybe_rank(self, member: bytes) -> int | None:
-        """The member's place in the order, if it is one. O(log n)."""
+        """The member's rank, or None if it is absent. O(log n)."""
         position = self.position(member)
         return self._order.index(place_of(self.scores[position], member)) if position >= 0 else None
 
     def put(self, member: bytes, score: float, limits: Thresholds) -> bool:
-        """Set a member's score, which is a number; whether the member is new. O(log n)."""
+        """Set a member's score, which must not be NaN. Returns whether the member is new. O(log n)."""
         score += 0.0  # drops the sign of a zero
         position = self.position(member)
         if position < 0:
@@ -191,7 +186,7 @@ class SortedSet(Members):
         return False
 
     def remove(self, member: bytes) -> bool:
-        """Remove a member; whether it was there. O(log n)."""
+        """Remove a member and return whether it existed. O(log n)."""
         position = self.position(member)
         if position < 0:
             return False
@@ -200,12 +195,12 @@ class SortedSet(Members):
         return True
 
     def pop(self, *, highest: bool) -> Pair:
-        """Remove the pair that stands first, or last, and return it. O(log n)."""
+        """Remove and return the lowest or highest pair. O(log n)."""
         member = self._order.pop(-1 if highest else 0)[SCORE_BYTES:]
         return self._forget(member), member
 
     def _forget(self, member: bytes) -> float:
-        """Drop a member that is no longer in the order; its score."""
+        """Drop a member whose sort key was already removed, and return its score."""
         position, scores = self.discard(member), self.scores
         last = scores.pop()
         if position == len(scores):
@@ -235,9 +230,11 @@ class SortedSet(Members):
         return self._order.bisect_left(place_of(math.nextafter(score, math.inf) + 0.0))
 
     def lex_span(self, low: LexBound, high: LexBound, backwards: bool = False) -> range:
-        """The span of the members between two bounds. O(log n) where all scores are equal, as ranges of members
-        demand; otherwise what a walk through the order meets first (`backwards`: from its end), as in Redis's
-        listpacks, in O(n)."""
+        """The span between two lexicographic bounds.
+
+        O(log n) if all scores are equal, as such ranges require. Otherwise it is the first matching stretch of an O(n)
+        scan, from the end if `backwards`, as with Redis's listpacks.
+        """
         order = self._order
         if not order:
             return NOTHING
@@ -266,30 +263,30 @@ class SortedSet(Members):
         return range(len(members) - stop, len(members) - start) if backwards else range(start, stop)
 
     def walk(self, span: range, backwards: bool = False) -> Iterator[Pair]:
-        """The pairs of a span, in order or from its end. Not to be kept while the set changes."""
+        """Iterate over the pairs of a span, optionally in reverse. Any change invalidates the iterator."""
         return map(pair_at, self._order.islice(span.start, span.stop, reverse=backwards))
 
     def members_in(self, span: range, backwards: bool = False) -> list[bytes]:
-        """The members of a span, in order or from its end."""
+        """The members of a span, optionally in reverse."""
         return [place[SCORE_BYTES:] for place in self._order.islice(span.start, span.stop, reverse=backwards)]
 
     def between(self, low: float, high: float) -> Iterator[Pair]:
-        """The pairs with scores from `low` on and below `high`, in order; it needs no ranks, so it is as fast right
-        after a change. Not to be kept while the set changes."""
+        """Iterate over the pairs with scores in [`low`, `high`). This never has to rebuild the rank index. Any change
+        invalidates the iterator."""
         return map(pair_at, self._order.irange(place_of(low + 0.0), place_of(high + 0.0), (True, False)))
 
     def remove_span(self, span: range) -> list[Pair]:
-        """Remove what stands in a span; what it was, in order. O(m log n) for m pairs, O(n) where they are many."""
+        """Remove and return the pairs of a span, in order. O(m log n) for m pairs, or O(n) for a large span."""
         gone = list(self.walk(span))
         del self._order[span.start : span.stop]
         for _, member in gone:
             self._forget(member)
         return gone
 
-    # The whole.
+    # Whole-collection operations.
 
     def release(self, count: int) -> int:
-        """Free up to `count` members of a value that is not needed any more; return how many were freed."""
+        """Free up to `count` members of a discarded value and return the number freed."""
         released = super().release(count)
         del self.scores[-released:]
         pop = self._order.pop
@@ -298,11 +295,11 @@ class SortedSet(Members):
         return released
 
     def freeze(self) -> FrozenPairs:
-        """A copy to encode later: for a million members a tick of 21 ms was seen."""
+        """Snapshot the sorted set for later encoding. A million members take about 21 ms."""
         return FrozenPairs(list(self._order))
 
     def copy(self) -> Self:
-        """An independent sorted set."""
+        """Return an independent copy."""
         twin = type(self)()
         self._copy_into(twin)
         twin.scores = self.scores.copy()
@@ -317,7 +314,7 @@ class SortedSet(Members):
         return found
 
     def join(self, other: Self) -> None:
-        """Add the members of the next portion, none of which is here."""
+        """Append the next portion, whose members must all be new."""
         self.extend(other.members)
         self.scores += other.scores
         self._order.update(list(other._order))
@@ -325,13 +322,13 @@ class SortedSet(Members):
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
-        """The sorted set whose pieces joined to `payload`. Raises DamagedDataError."""
+        """Decode a sorted set from its payload. Raises DamagedDataError."""
         pairs = decode_items(payload, _pairs)
         if not all(map(lt, pairs, islice(pairs, 1, None))) or (pairs and pairs[0][0] != pairs[0][0]):
             raise DamagedDataError("a sorted set is out of order")
         value = cls(pairs)
         if not value.are_distinct():
-            raise DamagedDataError("a sorted set has a member twice")
+            raise DamagedDataError("a sorted set has a duplicate member")
         return value
 
     def encoding(self) -> bytes:
@@ -339,7 +336,7 @@ class SortedSet(Members):
         return b"listpack" if self.compact else b"skiplist"
 
     def memory_bytes(self) -> int:
-        """Estimated by sampling."""
+        """Memory usage, estimated by sampling."""
         of_scores = list_bytes(self.scores) + NUMBER_BYTES * len(self.scores)
         of_order = ORDER_BYTES + strings_bytes(self.members, SCORE_BYTES) + int(SLOT_BYTES * len(self.members))
         return self.memory_of_members() + of_scores + of_order

@@ -1,8 +1,8 @@
-"""Streams: entries with ascending ids in nodes (`values.stream_node`), and consumer groups (`values.stream_groups`).
+"""The stream type: entries in nodes (`values.stream_node`), and consumer groups (`values.stream_groups`).
 
-Disk form: a version byte, then parts (`values.parts`): the header, each node, and for each group its header and its
-pending entries in slices. Ids are 16 bytes big endian. What decides where later trims cut (the sizes of nodes, what was
-deleted from them) is stored too, so that a replica that was loaded trims as one that was not.
+The on-disk format is a version byte followed by parts (`values.parts`): the header, each node, and for each group its
+header and slices of pending entries. Ids are 16 bytes, big endian. Node sizes and deletion counts are stored too, so
+that a replica loaded from disk trims at the same boundaries as the others.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Stream:
         self.counted_bytes = 0
         self.last_id = 0
         self.max_deleted_id = 0
-        """The highest id that was deleted one by one."""
+        """The highest id deleted by XDEL."""
         self.entries_added = 0
         """Entries ever added."""
         self.groups: dict[bytes, Group] = {}
@@ -63,7 +63,7 @@ class Stream:
 
     @property
     def top_id(self) -> int:
-        """The id of the last entry that is still there; 0 when there is none."""
+        """The id of the last existing entry, or 0 if the stream is empty."""
         return self.nodes[-1].ids[-1] if self.nodes else 0
 
     # Entries.
@@ -86,11 +86,11 @@ class Stream:
         return node
 
     def _place(self, number: int) -> int:
-        """The node that may hold an id; -1 when it is below all."""
+        """The index of the node that may hold an id, or -1 if the id precedes all nodes."""
         return bisect_right(self.nodes, number, key=_first) - 1
 
     def maybe_entry(self, number: int) -> Fields | None:
-        """An entry's fields and values, if it is there."""
+        """An entry's fields and values, or None if it does not exist."""
         place = self._place(number)
         if place < 0:
             return None
@@ -99,7 +99,7 @@ class Stream:
         return node.entries[position] if position >= 0 else None
 
     def delete(self, number: int) -> bool:
-        """Delete an entry; whether it was there."""
+        """Delete an entry and return whether it existed."""
         place = self._place(number)
         if place < 0 or (position := self.nodes[place].position(number)) < 0:
             return False
@@ -131,8 +131,10 @@ class Stream:
                 yield node.ids[position], node.entries[position]
 
     def trim(self, max_length: int | None, min_id: int | None, *, whole_nodes: bool, limit: int) -> int:
-        """Delete entries from the beginning, until `max_length` are left or none is below `min_id`; how many. Whole
-        nodes only when that is enough; and no more than `limit`, if that is not 0 (t_stream.c, streamTrim)."""
+        """Delete the oldest entries until `max_length` remain or none is below `min_id`. Returns the count.
+
+        With `whole_nodes`, only complete nodes are deleted. A nonzero `limit` caps the count (t_stream.c, streamTrim).
+        """
         deleted = gone = 0
         for node in self.nodes:
             if max_length is not None and self.size - deleted <= max_length:
@@ -163,7 +165,7 @@ class Stream:
             return self.size - deleted >= max_length
         return node.last < (min_id or 0)
 
-    # Where a reader is (t_stream.c: streamRangeHasTombstones, streamEstimateDistanceFromFirstEverEntry).
+    # Consumer lag (t_stream.c: streamRangeHasTombstones, streamEstimateDistanceFromFirstEverEntry).
 
     def is_gapless_after(self, number: int) -> bool:
         """Whether no entry with this id or a higher one is known to have been deleted."""
@@ -172,7 +174,7 @@ class Stream:
         return number > self.max_deleted_id
 
     def maybe_count_to(self, number: int) -> int | None:
-        """How many entries were ever added up to an id; None when that cannot be told."""
+        """The number of entries ever added up to an id, or None if it cannot be determined."""
         if not self.entries_added:
             return 0
         if (not self.size and number <= self.last_id) or number == self.last_id:
@@ -186,10 +188,10 @@ class Stream:
                 return self.entries_added - self.size + 1
         return None
 
-    # What a value must be able to do.
+    # The `Value` protocol.
 
     def release(self, count: int) -> int:
-        """Free some entries of a stream that nothing refers to any more; how many."""
+        """Free about `count` entries of a discarded stream and return the number freed."""
         freed = 0
         while self.nodes and freed < count:
             gone = len(self.nodes.pop().ids)
@@ -204,7 +206,7 @@ class Stream:
         return freed
 
     def freeze(self) -> FrozenStream:
-        """A copy to encode later. It shares the nodes."""
+        """Snapshot the stream for later encoding. Nodes are shared copy-on-write."""
         self.epoch = object()
         groups = [(name, group.freeze()) for name, group in sorted(self.groups.items())]
         return FrozenStream(self.nodes.copy(), self._header(), groups)
@@ -213,7 +215,7 @@ class Stream:
         return [_packed(self.last_id), _packed(self.max_deleted_id), self.entries_added, len(self.nodes)]
 
     def copy(self) -> Self:
-        """An independent stream. Both copy the nodes that they change."""
+        """Return an independent copy. Nodes are shared copy-on-write."""
         twin = type(self)()
         self.epoch = object()
         twin.nodes = self.nodes.copy()
@@ -224,8 +226,8 @@ class Stream:
         return twin
 
     def portion(self, start: int, end: int) -> Self:
-        """Positions count the entries, and behind them what is pending in each group. A node goes whole, and so does a
-        chunk of pending entries: with the portion in which it begins."""
+        """The portion at positions [`start`, `end`), counting the entries first and then each group's pending entries.
+        Nodes and pending chunks are not split: each belongs to the portion in which it starts."""
         twin = type(self)()
         self.epoch = object()
         twin.last_id, twin.max_deleted_id, twin.entries_added = self.last_id, self.max_deleted_id, self.entries_added
@@ -250,9 +252,9 @@ class Stream:
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
-        """The stream whose pieces joined to `payload`. Raises DamagedDataError."""
+        """Decode a stream from its payload. Raises DamagedDataError."""
         if payload[:1] != bytes((VERSION,)):
-            raise DamagedDataError("a stream is of an unknown version")
+            raise DamagedDataError("a stream has an unknown format version")
         stream = cls()
         try:
             objects = map(msgspec.msgpack.decode, parts(payload, 1))
@@ -269,15 +271,15 @@ class Stream:
             stream.size = sum(len(node.ids) for node in stream.nodes)
             stream.check()
         except (msgspec.MsgspecError, ValueError, TypeError, StopIteration, KeyError, AssertionError) as error:
-            raise DamagedDataError(f"a stream is damaged: {error}") from error
+            raise DamagedDataError(f"a stream is corrupt: {error}") from error
         return stream
 
     def encoding(self) -> bytes:
-        """`stream`, the only one."""
+        """`stream`, the only encoding of streams."""
         return b"stream"
 
     def memory_bytes(self) -> int:
-        """Estimated by sampling."""
+        """Memory usage, estimated by sampling."""
         rows = spread([node.entries for node in self.nodes[:: max(1, len(self.nodes) // SAMPLE)]])
         sample = [ENTRY_BYTES + object_bytes(fields) + sum(map(string_bytes, fields[1::2])) for fields in rows]
         entries = all_bytes(sample, len(sample), self.size)
@@ -297,7 +299,7 @@ class Stream:
 
 
 class FrozenStream:
-    """A stream as of one instant. Its lists are its own, which it lets go of as it encodes them."""
+    """A snapshot of a stream. It owns its lists and releases them during encoding."""
 
     __slots__ = ("_groups", "_header", "_nodes")
 
@@ -307,7 +309,7 @@ class FrozenStream:
         self._groups = groups
 
     def pieces(self) -> Iterator[bytes]:
-        """The payload in pieces. To be called once."""
+        """Encode the payload incrementally. Call only once."""
         yield bytes((VERSION,))
         yield part(self._header)
         for node in self._nodes:
@@ -333,7 +335,7 @@ def _packed(number: int) -> bytes:
 
 def _unpacked(data: bytes) -> int:
     if len(data) != ID_BYTES:
-        raise ValueError("an id has another length")
+        raise ValueError("invalid stream id length")
     return int.from_bytes(data, "big")
 
 

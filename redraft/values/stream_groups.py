@@ -1,11 +1,10 @@
-"""A consumer group of a stream: how far it has read, and which entries were delivered and not yet acknowledged.
+"""A stream's consumer group: its read position, consumers and pending entries.
 
-Theory: Redis has a radix tree of pending entries for the group and one for each consumer, both in order of ids. Here
-the group has them all (`values.pending`), and a consumer only the ids of its own ones. Each pending entry names its
-consumer, so the consumers' lists are derived from the entries and are not stored.
+Redis keeps one radix tree of pending entries per group and one per consumer. Here the group holds the entries
+(`values.pending`) and each consumer has a sorted list of ids. Every entry names its consumer, so these lists are
+derived and are not stored on disk.
 
-Invariants (`check`): a consumer's list has exactly the ids of the entries that name it; every consumer that an entry
-names is known.
+Invariants (`check`): a consumer's list has exactly the ids of its entries; every entry's consumer exists.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ class Group:
         """How many entries of the stream were read up to `last_id`; None when it is not known."""
         self.pending = PendingEntries()
         self.seen_ms: dict[bytes, int] = {}
-        """The consumers: when each was heard of last."""
+        """The last-seen time of each consumer."""
         self.owned: dict[bytes, SortedList[int]] = {}
         """The ids of each consumer's pending entries. A consumer that never had one is not in it."""
 
@@ -42,7 +41,7 @@ class Group:
     # Consumers.
 
     def see(self, consumer: bytes, now_ms: int) -> bool:
-        """Note that a consumer was heard of; whether it is new."""
+        """Update a consumer's last-seen time and return whether the consumer is new."""
         new = consumer not in self.seen_ms
         self.seen_ms[consumer] = now_ms
         return new
@@ -52,12 +51,12 @@ class Group:
         return sorted(self.seen_ms)
 
     def owned_by(self, consumer: bytes) -> SortedList[int]:
-        """The ids of the consumer's pending entries; not to be changed."""
+        """The ids of the consumer's pending entries. Read-only."""
         found = self.owned.get(consumer)
         return SortedList() if found is None else found
 
     def remove_consumer(self, consumer: bytes) -> int:
-        """Forget a consumer and its pending entries; how many these were."""
+        """Delete a consumer and its pending entries. Returns the number of those entries."""
         self.seen_ms.pop(consumer, None)
         owned = self.owned.pop(consumer, None)
         if not owned:
@@ -72,7 +71,7 @@ class Group:
     # Pending entries.
 
     def assign(self, number: int, pending: Pending) -> None:
-        """Make an entry pending, or give a pending one another state. The consumer must be known."""
+        """Add or update a pending entry. The consumer must exist."""
         old = self.pending.get(number)
         self.pending.put(number, pending)
         if old is not None:
@@ -85,7 +84,7 @@ class Group:
         owned.add(number)
 
     def forget(self, number: int) -> bool:
-        """Make an entry no longer pending; whether it was."""
+        """Remove a pending entry and return whether it existed."""
         old = self.pending.pop(number)
         if old is None:
             return False
@@ -95,7 +94,7 @@ class Group:
     # Copies.
 
     def copy(self) -> Group:
-        """An independent group."""
+        """Return an independent copy."""
         twin = Group(self.last_id, self.entries_read)
         twin.pending = self.pending.copy()
         twin.seen_ms = self.seen_ms.copy()
@@ -114,11 +113,11 @@ class Group:
         return twin
 
     def freeze(self) -> FrozenGroup:
-        """A copy to store later. It shares the pending entries."""
+        """Snapshot the group for later encoding. Pending entries are shared copy-on-write."""
         return FrozenGroup(self.last_id, self.entries_read, self.seen_ms.copy(), self.pending.share())
 
     def release(self, count: int) -> int:
-        """Free about `count` pending entries of a group that nothing refers to any more; how many."""
+        """Free about `count` pending entries of a discarded group and return the number freed."""
         return self.pending.release(count)
 
     def check(self) -> None:
@@ -131,7 +130,7 @@ class Group:
 
 
 class FrozenGroup(NamedTuple):
-    """A group as of one instant. Its collections are its own."""
+    """A snapshot of a consumer group, unaffected by later changes."""
 
     last_id: int
     entries_read: int | None

@@ -1,17 +1,17 @@
-"""A node of a stream: a run of entries, cut where Redis 7.0 cuts it.
+"""A stream node: a block of entries, with the same boundaries as in Redis 7.0.
 
-An entry's id is one integer, milliseconds << 64 | sequence: ids compare, count up and hash as integers do.
+An entry id is one integer, `milliseconds << 64 | sequence`, so ids compare, increment and hash as integers.
 
-Theory: Redis keeps about a hundred entries in one listpack, and trims by whole listpacks when `~` is asked for. So that
-the same trims remove the same entries, a node closes when the listpack would have become too large; `size_bytes` is the
-size that it would have (t_stream.c, streamAppendItem; listpack.c). The limits are `stream-node-max-*` as the log says
-them (`values.thresholds`), so that every replica cuts, and trims, at the same places.
+Redis stores about a hundred entries per listpack, and approximate (`~`) trimming removes whole listpacks. To trim the
+same entries, a node tracks the size that its listpack would have (`size_bytes`) and is closed at the same point
+(t_stream.c, streamAppendItem; listpack.c). The `stream-node-max-*` limits are replicated (`values.thresholds`), so all
+replicas have the same boundaries.
 
-A node belongs to one stream, named by its `epoch`; a stream that was frozen or copied has a new epoch, and copies a
-node that it still shares before it changes it. So freezing a stream of a million entries copies ten thousand pointers.
+Nodes are copy-on-write. A node's `epoch` identifies the stream that owns it, and freezing or copying a stream gives the
+stream a new epoch. Freezing a million entries thus copies ten thousand pointers.
 
-An entry is a flat tuple of fields and values, which a reply can hold as it is. Entries with the field names of the
-node's first one share them with it.
+An entry is a flat tuple of fields and values that can go directly into a reply. Entries with the same field names as
+the node's first entry share its name objects.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ MASK64 = (1 << 64) - 1
 MAX_ID = (1 << 128) - 1
 ID_BYTES = 16
 MOST_NODE_BYTES = 1 << 30
-"""The size limit of a node for which no size is set."""
+"""The size limit of a node when `stream-node-max-bytes` is 0."""
 
 _EMPTY_LISTPACK_BYTES = 7
 _SMALL_INTEGER_BYTES = 2
@@ -36,7 +36,7 @@ _INTEGER_TEXT_MAX = 20
 
 
 def show_id(number: int) -> bytes:
-    """An id as clients see it.
+    """Format an id as `milliseconds-sequence`.
 
     >>> show_id(1526919030474 << 64 | 55)
     b'1526919030474-55'
@@ -45,19 +45,19 @@ def show_id(number: int) -> bytes:
 
 
 class Node:
-    """Entries with ascending ids, those that were deleted taken out."""
+    """A block of live entries in ascending id order."""
 
     __slots__ = ("deleted", "entries", "epoch", "first", "ids", "last", "names", "size_bytes")
 
     def __init__(self, epoch: object, first: int, fields: Fields) -> None:
-        """A node with its first entry."""
+        """Create a node containing one entry."""
         self.epoch = epoch
         self.first = first
-        """The id that the node began with, also when that entry is gone."""
+        """The id of the node's original first entry, even if that was deleted."""
         self.last = first
-        """The highest id that was ever in it."""
+        """The highest id ever added to the node."""
         self.names = fields[::2]
-        """The fields of the entry that the node began with."""
+        """The field names of the node's original first entry."""
         self.ids = [first]
         self.entries = [fields]
         self.deleted = 0
@@ -74,7 +74,7 @@ class Node:
         return len(self.ids)
 
     def has_room(self, content_bytes: int, limits: Thresholds) -> bool:
-        """Whether an entry with so many bytes of fields and values goes into this node."""
+        """Whether an entry with `content_bytes` of fields and values fits in this node."""
         if self.size_bytes + content_bytes >= (limits.stream_node_max_bytes or MOST_NODE_BYTES):
             return False
         most = limits.stream_node_max_entries
@@ -89,13 +89,13 @@ class Node:
         self.last = number
 
     def shared(self, fields: Fields) -> Fields:
-        """The same fields, with this node's own names: they must be equal to them."""
+        """Rebuild an entry with the node's own name objects, to save memory. The names must be equal."""
         flat = list(fields)
         flat[::2] = self.names
         return tuple(flat)
 
     def position(self, number: int) -> int:
-        """Where the entry stands in `ids` and `entries`; -1 when it is not there."""
+        """The entry's index in `ids` and `entries`, or -1 if it is absent."""
         position = bisect_left(self.ids, number)
         return position if position < len(self.ids) and self.ids[position] == number else -1
 
@@ -105,7 +105,7 @@ class Node:
         self.deleted += end - start
 
     def copy(self, epoch: object) -> Node:
-        """The same entries, for the stream of `epoch` to change."""
+        """Return a copy owned by the stream with this `epoch`."""
         twin = Node.__new__(Node)
         twin.epoch = epoch
         twin.first, twin.last, twin.names = self.first, self.last, self.names
@@ -114,7 +114,7 @@ class Node:
         return twin
 
     def _entry_bytes(self, number: int, fields: Fields, same_names: bool) -> int:
-        """What an entry takes in a listpack: flags, the id's two differences, its fields, and a count of all these."""
+        """An entry's size in a listpack: flags, two id deltas, fields, and the element count."""
         count = len(self.names) if same_names else len(fields) // 2
         size = _SMALL_INTEGER_BYTES
         size += _integer_bytes((number >> 64) - (self.first >> 64))
@@ -133,7 +133,7 @@ class Node:
 
 
 def _integer_bytes(number: int) -> int:
-    """The size of an integer in a listpack; it wraps round as a signed 64-bit one."""
+    """An integer's size in a listpack, after wrapping to signed 64 bits."""
     if 0 <= number < 128:
         return _SMALL_INTEGER_BYTES
     number = (number + (1 << 63) & MASK64) - (1 << 63)
@@ -144,7 +144,7 @@ def _integer_bytes(number: int) -> int:
 
 
 def _string_bytes(data: bytes) -> int:
-    """The size of a string in a listpack, which holds as integers what looks like them."""
+    """A string's size in a listpack, which stores integer-like strings as integers."""
     size = len(data)
     if 0 < size <= _INTEGER_TEXT_MAX and data[0] < 0x3A:
         number = parse_int64(data)

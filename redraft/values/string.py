@@ -1,8 +1,8 @@
-"""Strings: their two forms.
+"""The two representations of strings.
 
-A string is `bytes` when it was set whole and `bytearray` once APPEND, SETRANGE or a bit command changed it in place
-(so that appending a byte to a large string does not copy it). Redis makes the same difference: `int` and `embstr`
-become `raw`, and OBJECT ENCODING shows it.
+A string is `bytes` when set, and becomes a `bytearray` once APPEND, SETRANGE or a bit command modifies it in place, so
+that appending to a large string does not copy it. This mirrors Redis's conversion from `int` or `embstr` to `raw`,
+which OBJECT ENCODING reports.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ EMBSTR_MAX_BYTES = 44
 
 
 def encoding(value: StringValue) -> bytes:
-    """What OBJECT ENCODING answers."""
+    """A string's encoding, as reported by OBJECT ENCODING."""
     if isinstance(value, bytearray):
         return b"raw"
     if len(value) <= 20 and parse_int64(value) is not None:

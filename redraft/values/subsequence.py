@@ -1,11 +1,10 @@
-"""The longest common subsequence of two strings, by bits.
+"""Bit-parallel longest common subsequence (Crochemore et al., 2001; Hyyrö, 2004).
 
-Theory (Crochemore and others, 2001; Hyyrö, 2004). Row i of the usual table grows by at most 1 from column to column, so
-the row is a bit vector: a 0 at bit j says that the column after it is larger. The next row follows from the last one by
-one addition on whole vectors, and Python adds integers of thousands of bits at C speed. The value in column j is the
-count of zeros below bit j. All rows are kept, since the way back through the table needs them.
+Each row of the dynamic programming table increases by at most 1 per column, so it can be stored as a bit vector in
+which a 0 marks an increase. The value in column j is the number of zeros below bit j. Each row follows from the
+previous one with one big-integer addition, which runs in C. All rows are kept for backtracking.
 
-The way back is Redis's (t_string.c, lcsCommand): of several longest subsequences it finds the same one.
+Backtracking breaks ties like Redis (t_string.c, lcsCommand), so both return the same subsequence.
 """
 
 from __future__ import annotations
@@ -14,24 +13,24 @@ from typing import NamedTuple
 
 
 class Match(NamedTuple):
-    """A run of bytes that both strings have: first and last positions in each."""
+    """A common substring, as its first and last position in each string."""
 
     first: tuple[int, int]
     second: tuple[int, int]
 
     @property
     def size(self) -> int:
-        """Bytes of the run."""
+        """The length of the match."""
         return self.first[1] - self.first[0] + 1
 
 
 def _places(backwards: bytes, byte: int) -> int:
-    """The bit vector with a 1 at each position at which a string, given backwards, has this byte."""
+    """A bit mask of the positions of `byte` in a string, which is passed reversed."""
     return int(backwards.translate(b"0" * byte + b"1" + b"0" * (255 - byte)), 2)
 
 
 class Table:
-    """The table of two strings."""
+    """The LCS dynamic programming table of two strings."""
 
     def __init__(self, first: bytes, second: bytes) -> None:
         self._first = first
@@ -51,13 +50,13 @@ class Table:
         return len(self._second) - self._rows[-1].bit_count()
 
     def walk(self) -> tuple[bytes, list[Match]]:
-        """The subsequence, and the runs that it is made of, the last one first."""
+        """Backtrack to get the subsequence and its matching ranges, last range first."""
         first, second = self._first, self._second
         found = bytearray()
         matches: list[Match] = []
         run: list[int] | None = None  # positions: begin and end in the first, begin and end in the second
         row, column = len(first), len(second)
-        bits, bits_row = b"", 0  # a row as bytes: to look at one bit of an integer would cost its whole length
+        bits, bits_row = b"", 0  # the row as bytes, because testing a bit of a big integer is O(n)
         while row and column:
             ended = False
             if first[row - 1] == second[column - 1]:
@@ -74,7 +73,7 @@ class Table:
             else:
                 if bits_row != row:
                     bits, bits_row = self._rows[row].to_bytes((len(second) + 7) >> 3, "little"), row
-                # Redis goes up only if the value above is larger than that to the left: where the row grows here.
+                # Redis moves up only if the cell above exceeds the cell to the left, so where the row increases.
                 if bits[column - 1 >> 3] >> (column - 1 & 7) & 1:
                     column -= 1
                 else:

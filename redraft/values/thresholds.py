@@ -1,9 +1,8 @@
-"""Up to which size Redis would hold a collection in its compact form: what OBJECT ENCODING, DUMP and the scans go by;
-and where it cuts a stream into nodes, which trims with `~` remove whole.
+"""Size limits of Redis's compact encodings and of stream nodes.
 
-Theory. All this shows in replies and in DUMP, so it must be the same on every replica. Each keyspace has its
-`Thresholds`, which are part of its state and change by the log alone (the leader's settings count). Code that changes a
-collection hands them in.
+The limits affect OBJECT ENCODING, DUMP, scans and approximate stream trimming, so they must be the same on every
+replica. They are part of the keyspace's replicated state, and the leader logs changes based on its own settings. Code
+that modifies a collection passes them in.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from msgspec import structs
 
 
 class Thresholds(msgspec.Struct, frozen=True, array_like=True):
-    """Redis 7.0's defaults; entries are counts of members, values are bytes of the longest one."""
+    """Encoding limits with Redis 7.0's defaults. `*_entries` limits the member count, `*_value` a member's bytes."""
 
     hash_max_listpack_entries: int = 512
     hash_max_listpack_value: int = 64
@@ -21,15 +20,15 @@ class Thresholds(msgspec.Struct, frozen=True, array_like=True):
     zset_max_listpack_entries: int = 128
     zset_max_listpack_value: int = 64
     stream_node_max_entries: int = 100
-    """0: any number."""
+    """0 means unlimited."""
     stream_node_max_bytes: int = 4096
-    """0: any size."""
+    """0 means unlimited."""
 
     def without_stream_nodes(self) -> Thresholds:
-        """These thresholds as feature level 2 knows them: with the default sizes of stream nodes."""
+        """A copy with the default stream node limits, since feature level 2 does not support others."""
         return Thresholds(*structs.astuple(self)[:FIRST_FIELDS])
 
 
 FIRST_FIELDS = 5
-"""Thresholds that are known since feature level 1."""
+"""The number of thresholds that exist at feature level 1."""
 DEFAULT = Thresholds()

@@ -1,15 +1,14 @@
-"""The contract that every collection type keeps with the keyspace and the image.
+"""The interface that every collection type implements for the keyspace and the image.
 
-Theory: a flush writes every dirty key *as of one log index* while commands go on changing values in place. So a
-value that is about to be changed is first frozen: a shallow copy at C speed (tens of milliseconds for a million
-members, because members are immutable), from which the flush encodes at its leisure, piece by piece. Strings need no
-freezing when they are `bytes`; a `bytearray` is copied.
+A flush writes dirty keys as of one log index while commands keep modifying values in place. A value is therefore
+*frozen* before it changes: the flush takes a shallow copy (tens of milliseconds per million members) and encodes it
+incrementally. `bytes` strings need no copy; a `bytearray` is copied.
 
-Invariants a class must keep:
+Every implementation must guarantee that:
 
-* members are immutable (`bytes`, `int`, `float`, tuples of them), so that a shallow copy is a true one;
-* iteration order is insertion order or sorted order, never a Python set's: the same log gives the same bytes
-  on every replica, and `encode` of equal values built by the same commands is equal;
+* members are immutable (`bytes`, `int`, `float`, or tuples of these), so a shallow copy is a snapshot;
+* iteration is in insertion or sorted order, never in a Python set's, so the same commands produce the same encoding on
+  every replica;
 * `decode(b"".join(freeze().pieces()))` equals the value.
 """
 
@@ -20,54 +19,53 @@ from typing import ClassVar, Protocol, Self, TypeAlias, TypeGuard
 
 
 class Frozen(Protocol):
-    """A value as of one instant, encoded in slices."""
+    """A snapshot of a value that can be encoded incrementally."""
 
     def pieces(self) -> Iterator[bytes]:
-        """The payload on disk, in pieces that each take well under a millisecond to make."""
+        """Yield the on-disk payload in pieces that each take well under 1 ms to encode."""
 
 
 class Value(Protocol):
     """A collection type."""
 
     type_name: ClassVar[bytes]
-    """What TYPE answers: `list`, `hash`, `set`, `zset`, `stream`."""
+    """The name reported by TYPE: `list`, `hash`, `set`, `zset` or `stream`."""
     tag: ClassVar[int]
     """The type's byte in an image record (see `values.codec`); never reused."""
     counted_bytes: int
-    """What the keyspace has counted for it; 0 for a new value."""
+    """The size last recorded by memory accounting; 0 for a new value."""
 
     def __len__(self) -> int:
         """The number of members. A command that empties a collection deletes it, unless it is a stream."""
 
     def freeze(self) -> Frozen:
-        """A copy to encode later; at most tens of ms for a million members."""
+        """Snapshot the value for later encoding, in at most tens of milliseconds per million members."""
 
     def copy(self) -> Self:
-        """An independent value (COPY)."""
+        """Return an independent copy (COPY)."""
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
-        """The value whose pieces joined to `payload`. Raises DamagedDataError when it is none."""
+        """Decode a value from its payload. Raises DamagedDataError if the payload is invalid."""
 
     def encoding(self) -> bytes:
-        """How Redis would hold such a value (OBJECT ENCODING): `listpack`, `hashtable` …"""
+        """The encoding that Redis would use (OBJECT ENCODING), such as `listpack` or `hashtable`."""
 
     def memory_bytes(self) -> int:
-        """Estimated bytes of memory, a tenth off at most where members are alike; O(1) or by sampling."""
+        """Memory usage, computed in O(1) or by sampling. Accurate to 10% if the members have similar sizes."""
 
     def check(self) -> None:
         """Assert the invariants."""
 
 
 class Divisible(Value, Protocol):
-    """A collection type whose values can go from one place to another in portions."""
+    """A collection type whose values can be transferred in portions."""
 
     def portion(self, start: int, end: int) -> Self:
-        """A value of its own with the members at positions from `start` up to but not including `end`, in the order in
-        which they stand until the next change."""
+        """A new value with the members at positions [`start`, `end`). Positions are stable until the next change."""
 
     def join(self, other: Self) -> None:
-        """Add the members of the next portion, none of which is here."""
+        """Append the next portion, whose members must all be new."""
 
 
 StringValue: TypeAlias = bytes | bytearray
@@ -75,5 +73,5 @@ AnyValue: TypeAlias = bytes | bytearray | Value
 
 
 def is_divisible(value: object) -> TypeGuard[Divisible]:
-    """Whether a value can go in portions. (To check it against the whole protocol would take 50 µs.)"""
+    """Whether a value implements `Divisible`. A full runtime protocol check would take 50 µs."""
     return hasattr(value, "portion")
