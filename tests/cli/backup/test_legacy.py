@@ -62,7 +62,7 @@ def test_corruption_or_a_gap_ends_the_restorable_times(junk: bytes | None) -> No
     if junk is None:
         store.write(f"log/1/{3:020d}", frame(cluster.logs[1][2:]))
     assert verified(store)[0].until_ms == time_of(cluster.logs[1][0])
-    with pytest.raises(UserError, match="damaged: log of shard 1"):
+    with pytest.raises(UserError, match="corrupt: log of shard 1"):
         restored(store)
 
 

@@ -62,7 +62,8 @@ def test_subcommands_flags_choices_and_paths_complete(shell: str, line: str, exp
 
 def test_zsh_registers_the_completion(tmp_path: Path) -> None:
     before = "autoload -U compinit; compinit -uD; read -rd '' text <<'END'"
-    assert run_with_script("zsh", before, "END\neval $text\necho $_comps[redraft]", tmp_path) == ["_shtab_redraft"]
+    after = "END\neval $text; $precmd_functions[-1]; echo $_comps[redraft]"  # it registers at the next prompt
+    assert run_with_script("zsh", before, after, tmp_path) == ["_shtab_redraft"]
 
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])

@@ -131,7 +131,8 @@ def test_all_is_well(cluster: Cluster) -> None:
             {"archive-status": "standby"}, {},
             "the log is not archived: the metadata leader has no archive-log; set it on all nodes",
         ),
-        ({"cluster-id": "d"}, {}, "node 2 at 10.0.0.2:6379 is missing: the process at that address is of another cluster"),
+        ({"cluster-id": "d"}, {},
+         "node 2 at 10.0.0.2:6379 is missing: the process at that address is of another cluster"),
         ({"node-id": 9}, {}, "node 2 at 10.0.0.2:6379 is missing: the process at that address is node 9"),
     ],
 )  # fmt: skip
