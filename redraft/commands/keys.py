@@ -148,9 +148,9 @@ def renamenx(context: Context, argv: list[bytes]) -> Any:
 
 def _copy_events(call: Call) -> None:
     """Emit the events of COPY. The target counts as a new key even if it replaces one."""
-    for place in call.changed:
-        call.was_there.discard(place)
-        call.tell("g copy_to", place[1], place[0])
+    for database, key in call.changed:
+        call.was_there.discard((database, key))
+        call.tell("g copy_to", key, database)
 
 
 @command(

@@ -163,7 +163,7 @@ class DatabaseFlush:
         """Run the flush in small steps, yielding the cost of each in units of about one written record."""
         by_slot = yield from self._deal()
         keys: list[bytes] = []
-        places: list[bytes] = []
+        image_keys: list[bytes] = []
         for slot in self._whole_slots(by_slot):
             if slot is None:
                 yield RUN_UNITS
@@ -173,13 +173,13 @@ class DatabaseFlush:
             for run in [dealt] if len(dealt) <= CROWDED_KEYS else (yield from self._divide(dealt)):
                 run.sort()
                 keys += run
-                places += [head + key for key in run]
+                image_keys += [head + key for key in run]
                 run.clear()
                 if len(keys) >= RUN_KEYS:
                     yield RUN_UNITS
-                    yield from self._write_all(keys, places, writer)
-                    keys, places = [], []
-        yield from self._write_all(keys, places, writer)
+                    yield from self._write_all(keys, image_keys, writer)
+                    keys, image_keys = [], []
+        yield from self._write_all(keys, image_keys, writer)
         self._database.flushing = None
 
     def _whole_slots(self, by_slot: dict[int, list[bytes]]) -> Iterator[int | None]:
@@ -218,16 +218,16 @@ class DatabaseFlush:
                 return found, places[-1] + 1
         return found, end
 
-    def _write_all(self, all_keys: list[bytes], places: list[bytes], writer: RecordWriter) -> Iterator[int]:
+    def _write_all(self, all_keys: list[bytes], image_keys: list[bytes], writer: RecordWriter) -> Iterator[int]:
         """Write the records of keys under the given image keys."""
         for first in range(0, len(all_keys), HANDFUL):
             keys = all_keys[first : first + HANDFUL]
             records = self._take_records(keys) if self.waiting else self._take_strings(keys)
             if records is None:
-                for key, place in zip(keys, places[first : first + HANDFUL], strict=True):
-                    yield from self._write(key, place, writer)
+                for key, image_key in zip(keys, image_keys[first : first + HANDFUL], strict=True):
+                    yield from self._write(key, image_key, writer)
                 continue
-            writer.put_all(places[first : first + HANDFUL], records)
+            writer.put_all(image_keys[first : first + HANDFUL], records)
             yield len(keys)
 
     def _take_strings(self, keys: list[bytes]) -> list[bytes] | None:
@@ -270,7 +270,7 @@ class DatabaseFlush:
             saved.pop(key, None)
             strings.pop(key, None)
 
-    def _write(self, key: bytes, place: bytes, writer: RecordWriter) -> Iterator[int]:
+    def _write(self, key: bytes, image_key: bytes, writer: RecordWriter) -> Iterator[int]:
         """Write one key of any type, or its deletion."""
         if key not in self.waiting:
             record: Saved = codec.freeze(self.strings[key]), None
@@ -278,11 +278,11 @@ class DatabaseFlush:
             record = self.saved[key] if key in self.saved else self._as_of_now(key)
         self._written([key])
         if isinstance(record, bytes):
-            writer.put(place, record)
+            writer.put(image_key, record)
         elif record[0] is None:
-            writer.delete(place)
+            writer.delete(image_key)
         else:
-            for _ in writer.put_pieces(place, codec.frozen_pieces(record[0], record[1])):
+            for _ in writer.put_pieces(image_key, codec.frozen_pieces(record[0], record[1])):
                 yield 1
         yield 1
 

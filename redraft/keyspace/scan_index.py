@@ -88,10 +88,10 @@ class KeyPlaces:
     """Keys indexed by scan position.
 
     >>> keys = [b"%d" % number for number in range(1000)]
-    >>> places = KeyPlaces(lambda keys: list(keys))
-    >>> places.add_all(keys)
-    >>> some, cursor = places.keys_from(0, 400)
-    >>> rest, end = places.keys_from(cursor, 1000)
+    >>> index = KeyPlaces(lambda keys: list(keys))
+    >>> index.add_all(keys)
+    >>> some, cursor = index.keys_from(0, 400)
+    >>> rest, end = index.keys_from(cursor, 1000)
     >>> len(some), len(rest), end, {*some, *rest} == set(keys)
     (400, 600, 0, True)
     """
