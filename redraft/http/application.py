@@ -1,4 +1,4 @@
-"""The ASGI application, and the routes from paths to their handlers."""
+"""The ASGI application and its routing table."""
 
 from __future__ import annotations
 
@@ -13,29 +13,29 @@ from redraft.http.health import Health
 from redraft.http.keys import Keys
 from redraft.http.members import Members
 from redraft.http.openapi import openapi
-from redraft.http.pages import KINDS, Pages, static
+from redraft.http.pages import CONTENT_TYPES, Pages, static
 from redraft.http.problems import HANDLERS
 from redraft.http.view import NodeView
 
 
 def new_application(node: NodeView) -> ASGIApp:
-    """The ASGI application of a node."""
+    """Create the ASGI application for a node."""
     inner = Starlette(routes=routes(node), exception_handlers=HANDLERS)
     inner.router.redirect_slashes = False
     return WholeRequests(Gate(inner, node))
 
 
 def routes(node: NodeView) -> list[BaseRoute]:
-    """All paths, each once: Starlette's `Allow` has the methods of one route."""
+    """Build one route per path, because Starlette's `Allow` header lists the methods of only one route."""
     health, keys, members = Health(node), Keys(node), Members(node)
     pages = Pages(node)
-    of_people = (
-        ("/", pages.first, ["GET"]),
+    ui_routes = (
+        ("/", pages.index, ["GET"]),
         ("/events", pages.events, ["GET"]),
         ("/browse", pages.browse, ["GET"]),
         ("/command", pages.command, ["GET", "POST"]),
         ("/do/{action}", pages.act, ["GET", "POST"]),
-        *((f"/{name}", static, ["GET"]) for name in KINDS),
+        *((f"/{name}", static, ["GET"]) for name in CONTENT_TYPES),
     )
     return [
         Route("/livez", health.livez),
@@ -47,6 +47,6 @@ def routes(node: NodeView) -> list[BaseRoute]:
         Route("/kv", keys.listed),
         Route("/kv/{key:key}", keys.one, methods=["GET", "PUT", "DELETE"]),
         Route("/members", members.all, methods=["GET", "POST"]),
-        *(Route(path, answer, methods=methods, include_in_schema=False) for path, answer, methods in of_people),
+        *(Route(path, handler, methods=methods, include_in_schema=False) for path, handler, methods in ui_routes),
         Route("/members/{node}", members.remove, methods=["DELETE"]),
     ]

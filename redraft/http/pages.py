@@ -1,7 +1,7 @@
-"""The pages for people: how the cluster is, its keys, a command line, and what can be done about it.
+"""The web UI: cluster overview, key browser, command console and administrative actions.
 
-They need no script. With one, what has changed on the first page comes by itself, as server-sent events. Whoever has
-the node's password may do here all that redis-cli allows.
+The pages work without JavaScript; with it, the overview updates through server-sent events. Anyone with the node's
+password can do everything here that redis-cli allows.
 """
 
 from __future__ import annotations
@@ -9,33 +9,34 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path
-from urllib.parse import parse_qsl, quote_from_bytes
+from typing import Any, NamedTuple
+from urllib.parse import parse_qsl
 
 from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from redraft.http.bodies import read_body
 from redraft.http.keys import Keys, number_of, raw_query
-from redraft.http.markup import Html, element, joined, page, table
 from redraft.http.overview import overview
 from redraft.http.problems import Problem, checked
+from redraft.http.rendering import render_blocks, render_page
 from redraft.http.replies import shown, words_of
 from redraft.http.view import NodeView, as_text, ask
 from redraft.keyspace.scan_index import PLACES
 from redraft.resp.client import ErrorReply
 
 STATIC = Path(__file__).with_name("static")
-KINDS = {"page.css": "text/css; charset=utf-8", "page.js": "text/javascript; charset=utf-8"}
-LOOK_SECONDS, LOOKS_IN_A_ROW = 2, 25
-"""The interval between two updates of the first page, and how many updates one connection carries: no request lasts for
-ever."""
+CONTENT_TYPES = {"page.css": "text/css; charset=utf-8", "page.js": "text/javascript; charset=utf-8"}
+UPDATE_SECONDS = 2
+UPDATES_PER_REQUEST = 25
+"""The event stream ends after this many updates, so that no request lasts indefinitely."""
 RETRY_MS = 500
-"""After what time the page connects again."""
-KEYS_SHOWN = 50
-MOST_LINE_BYTES = 64 << 10
-MOST_SHOWN = 100_000
-"""How many characters of a reply are shown."""
-LOOKS = {
+"""Delay before the browser reconnects to the event stream."""
+KEYS_PER_PAGE = 50
+MAX_FORM_BYTES = 64 << 10
+MAX_REPLY_CHARS = 100_000
+"""Longer replies are truncated for display."""
+PREVIEW_COMMANDS = {
     b"string": (b"GETRANGE", b"0", b"4095"),
     b"list": (b"LRANGE", b"0", b"99"),
     b"hash": (b"HSCAN", b"0", b"COUNT", b"100"),
@@ -43,167 +44,129 @@ LOOKS = {
     b"zset": (b"ZRANGE", b"0", b"99", b"WITHSCORES"),
     b"stream": (b"XRANGE", b"-", b"+", b"COUNT", b"100"),
 }
-"""How a value of each type is looked at: the command, and what stands behind the key."""
-TITLES = {
-    "map": "Who leads what", "plots": "This node, within the last hour", "moves": "Moves of slots",
-    "leaders": "Who has led lately", "clients": "Clients", "slow": "Slow commands", "errors": "Errors",
-    "shards": "Shards", "members": "Nodes",
-}  # fmt: skip
+"""For each type, the command that previews a value and the arguments that follow the key."""
+
+
+class Action(NamedTuple):
+    """An administrative action. `{}` in the title stands for a node or shard ID, which is appended to the command."""
+
+    title: str
+    description: str
+    command: tuple[bytes, ...]
+
+
 ACTIONS = {
-    "remove": (
-        "Take node {} out of the cluster",
-        "It hands over what it leads, and what it holds is made anew on others. It cannot come back with its data.",
+    "remove": Action(
+        "Remove node {} from the cluster",
+        "The node transfers leadership and its replicas are rebuilt on other nodes. It cannot rejoin with its data.",
         (b"REDRAFT", b"REMOVE"),
     ),
-    "transfer": ("Have node {} lead", "Clients wait for some milliseconds.", (b"REDRAFT", b"TRANSFER")),
-    "split": (
-        "Divide shard {}",
-        "Half of its slots go to a new shard, key by key, while clients use them.",
+    "transfer": Action(
+        "Transfer leadership to node {}", "Requests pause for a few milliseconds.", (b"REDRAFT", b"TRANSFER")
+    ),
+    "split": Action(
+        "Split shard {}",
+        "Half of the shard's slots migrate to a new shard. Their keys stay available.",
         (b"REDRAFT", b"SPLIT"),
     ),
-    "rebalance": (
-        "Even out what the nodes hold",
-        "Replicas are copied to nodes that have few; this takes as long as the data are large.",
+    "rebalance": Action(
+        "Rebalance replicas",
+        "Replicas are copied to the nodes that have the fewest. The duration depends on the size of the data.",
         (b"REDRAFT", b"REBALANCE"),
     ),
 }
-"""The actions that the first page offers: the title, the explanation, and the command of each."""
 
 
 class Pages:
-    """The pages of one node."""
+    """Request handlers of the web UI."""
 
     def __init__(self, node: NodeView) -> None:
         self._node = node
         self._keys = Keys(node)
 
-    async def first(self, request: Request) -> Response:
-        """How the cluster is."""
-        parts = await overview(self._node)
-        sections = [element("div", parts["verdict"], id="verdict", role="status")]
-        for name, title in TITLES.items():
-            sections.append(element("section", element("h2", title) + element("div", parts[name], id=name)))
-        return page("/", "Overview", joined((*sections, _actions())))
+    async def index(self, request: Request) -> Response:
+        """Render the cluster overview."""
+        return render_page("overview.html", {**await overview(self._node), "actions": ACTIONS})
 
     async def events(self, request: Request) -> Response:
-        """The parts of the first page that have changed, again and again."""
+        """Stream changed overview panels as server-sent events."""
         return StreamingResponse(self._changes(), media_type="text/event-stream", headers={"cache-control": "no-store"})
 
     async def _changes(self) -> AsyncIterator[str]:
-        known: dict[str, Html] = {}
+        previous: dict[str, str] = {}
         yield f"retry: {RETRY_MS}\n\n"
-        for _ in range(LOOKS_IN_A_ROW):
-            parts = await overview(self._node)
-            changed = {name: part for name, part in parts.items() if known.get(name) != part}
+        for _ in range(UPDATES_PER_REQUEST):
+            panels = render_blocks("panels.html", await overview(self._node))
+            changed = {name: html for name, html in panels.items() if previous.get(name) != html}
             yield f"data: {json.dumps(changed)}\n\n"
-            known = parts
-            await self._node.give_way(LOOK_SECONDS)
+            previous = panels
+            await self._node.give_way(UPDATE_SECONDS)
 
     async def browse(self, request: Request) -> Response:
-        """The keys that begin with `prefix`, or one of them with its value."""
+        """List the keys that start with `prefix`, or preview the value of `key`."""
         prefix, key = raw_query(request, b"prefix"), raw_query(request, b"key")
-        field = element("label", joined(("Keys that begin with ", _field("prefix", prefix.decode(errors="replace")))))
-        search = element("form", field + element("button", "Look"), action="/browse")
-        found = await (self._value(key) if key else self._list(prefix, number_of(request, "start", 0, 0, PLACES - 1)))
-        return page("/browse", "Keys", search + found)
+        if key:
+            context = await self._preview(key)
+        else:
+            context = await self._list(prefix, number_of(request, "start", 0, 0, PLACES - 1))
+        return render_page("browse.html", {"prefix": prefix, "key": key, **context})
 
-    async def _list(self, prefix: bytes, start: int) -> Html:
-        keys, following = await self._keys.page(prefix, start, KEYS_SHOWN)
-        asked = [words for key in keys for words in ((b"TYPE", key), (b"PTTL", key))]
-        replies = list(map(checked, await self._node.ask(*asked))) if asked else []
-        rows = [
-            (
-                element("a", as_text(key), href=f"/browse?key={quote_from_bytes(key, safe='')}"),
-                as_text(kind),
-                _left(ttl_ms),
-            )
-            for key, kind, ttl_ms in zip(keys, replies[::2], replies[1::2], strict=True)
-        ]
-        more = f"/browse?prefix={quote_from_bytes(prefix, safe='')}&start={following}"
-        rest = element("p", element("a", "More", href=more)) if following else ""
-        return table("Keys", ("Key", "Type", "Time to live"), rows, "There are no such keys.") + rest
+    async def _list(self, prefix: bytes, start: int) -> dict[str, Any]:
+        keys, cursor = await self._keys.page(prefix, start, KEYS_PER_PAGE)
+        commands = [(name, key) for key in keys for name in (b"TYPE", b"PTTL")]
+        replies = list(map(checked, await self._node.ask(*commands))) if commands else []
+        return {"rows": list(zip(keys, replies[::2], replies[1::2], strict=True)), "cursor": cursor}
 
-    async def _value(self, key: bytes) -> Html:
+    async def _preview(self, key: bytes) -> dict[str, Any]:
         kind, ttl_ms = map(checked, await self._node.ask((b"TYPE", key), (b"PTTL", key)))
-        about = element("p", f"{as_text(kind)}; time to live: {_left(ttl_ms)}")
-        look = LOOKS.get(bytes(kind))
-        value = "" if look is None else shown(await ask(self._node, look[0], key, *look[1:]))
-        return element("h2", as_text(key)) + about + element("pre", value[:MOST_SHOWN], tabindex=0)
+        command = PREVIEW_COMMANDS.get(bytes(kind))
+        value = "" if command is None else shown(await ask(self._node, command[0], key, *command[1:]))
+        return {"type": kind, "ttl_ms": ttl_ms, "preview": value[:MAX_REPLY_CHARS]}
 
     async def command(self, request: Request) -> Response:
-        """A line for a command, and its reply."""
-        line, parts = "", [element("p", "Any command, as in redis-cli. Nothing is kept from one to the next.")]
+        """Render the command console. A POST also executes the submitted command."""
+        line, output = "", None
         if request.method == "POST":
             line = (await _form(request)).get("line", "")
-            parts = [element("pre", await self._reply(line), tabindex=0, role="status")]
-        names = checked(await ask(self._node, b"COMMAND", b"LIST"))
-        known = element(
-            "datalist", joined(element("option", value=as_text(name)) for name in sorted(names)), id="names"
-        )
-        field = _field("line", line, list="names", autofocus=True, autocomplete="off", spellcheck="false")
-        form = element(
-            "form",
-            element("label", joined(("Command ", field))) + element("button", "Send"),
-            method="post",
-            class_="line",
-        )
-        return page("/command", "Commands", joined((form, known, *parts)))
+            output = await self._reply(line)
+        names = sorted(checked(await ask(self._node, b"COMMAND", b"LIST")))
+        return render_page("command.html", {"line": line, "output": output, "names": names})
 
     async def _reply(self, line: str) -> str:
         try:
             words = words_of(line)
         except ValueError as error:
-            return f"This is no command: {error}"
+            return f"Invalid command: {error}"
         if not words:
             return ""
         reply = (await self._node.ask_alone(words))[0]
         about = await ask(self._node, b"COMMAND", b"DOCS", words[0])
         docs = next(iter(about.values()), None) if isinstance(about, dict) else None
         summary = b"" if docs is None else docs.get(b"summary", b"")
-        return f"{shown(reply)[:MOST_SHOWN]}\n\n{words[0].decode(errors='replace').upper()}: {as_text(summary)}"
+        return f"{shown(reply)[:MAX_REPLY_CHARS]}\n\n{words[0].decode(errors='replace').upper()}: {as_text(summary)}"
 
     async def act(self, request: Request) -> Response:
-        """Say what an action will do, and do it once that is confirmed."""
-        title, meaning, command = ACTIONS.get(request.path_params["action"], ("", "", ()))
+        """Ask for confirmation of an action on GET, and execute it on POST."""
+        action = ACTIONS.get(request.path_params["action"])
         which = request.query_params.get("which", "")
-        if not title or ("{}" in title) != which.isdecimal():
-            raise Problem(404, "there is no such action")
-        title = title.format(which)
+        if action is None or ("{}" in action.title) != which.isdecimal():
+            raise Problem(404, "no such action")
+        title = action.title.format(which)
         if request.method != "POST":
-            back = element("a", "No, go back", href="/")
-            form = element("form", element("button", "Yes, do it") + Html(" ") + back, method="post")
-            return page("", f"{title}?", element("p", meaning) + form)
-        reply = (await self._node.ask_alone((*command, *([which.encode()] if which else []))))[0]
-        failed = isinstance(reply, ErrorReply)
-        said = f"It was not done: {reply}" if failed else "It is done."
-        link = element("p", element("a", "See how the cluster is", href="/"))
-        return page("", title, element("p", said, role="status") + link, 409 if failed else 200)
+            return render_page("action_confirm.html", {"title": title, "description": action.description})
+        reply = (await self._node.ask_alone((*action.command, *([which.encode()] if which else []))))[0]
+        error = reply if isinstance(reply, ErrorReply) else None
+        return render_page("action_result.html", {"title": title, "error": error}, 200 if error is None else 409)
 
 
 async def static(request: Request) -> Response:
-    """The style and the script."""
+    """Serve the stylesheet or the script."""
     name = request.url.path[1:]
-    return Response((STATIC / name).read_bytes(), headers={"content-type": KINDS[name], "cache-control": "no-cache"})
+    return Response(
+        (STATIC / name).read_bytes(), headers={"content-type": CONTENT_TYPES[name], "cache-control": "no-cache"}
+    )
 
 
 async def _form(request: Request) -> dict[str, str]:
-    body = await read_body(request, MOST_LINE_BYTES)
+    body = await read_body(request, MAX_FORM_BYTES)
     return dict(parse_qsl(body.decode(errors="replace"), keep_blank_values=True))
-
-
-def _field(name: str, value: str, **more: object) -> Html:
-    return Html(element("input", "", name=name, value=value, **more).removesuffix("</input>"))
-
-
-def _left(ttl_ms: int) -> str:
-    return f"{ttl_ms / 1000:.0f} s" if ttl_ms >= 0 else "stays"
-
-
-def _actions() -> Html:
-    forms = []
-    for name, (title, meaning, _) in ACTIONS.items():
-        before, number, after = title.partition("{}")
-        field = _field("which", "", inputmode="numeric", pattern="[0-9]+", required=True, size=3) if number else ""
-        label = element("label", joined((before, field, after)))
-        forms.append(element("form", label + element("button", "Go on …"), action=f"/do/{name}", title=meaning))
-    return element("section", element("h2", "What can be done") + joined(forms), class_="actions")

@@ -1,10 +1,10 @@
-// What has changed on the first page comes by itself; without this script one loads it again.
+// Updates the overview from server-sent events. Without this script the page must be reloaded.
 "use strict";
 
 function show(parts) {
   for (const [id, markup] of Object.entries(parts)) {
     const part = document.getElementById(id);
-    // Whoever reads or scrolls a table keeps it as it is.
+    // Leave a focused panel alone, so that its scroll position and selection survive.
     if (part && !part.contains(document.activeElement)) part.innerHTML = markup;
   }
 }
@@ -16,14 +16,14 @@ function name(map) {
 
 function follow() {
   const map = document.getElementById("map");
-  const calm = matchMedia("(prefers-reduced-motion: reduce)").matches || !document.startViewTransition;
+  const skipAnimation = matchMedia("(prefers-reduced-motion: reduce)").matches || !document.startViewTransition;
   const events = new EventSource("/events");
-  let first = true, silence;
+  let first = true, staleTimer;
   events.onmessage = (event) => {
     const parts = JSON.parse(event.data);
-    silence = clearTimeout(silence);
+    staleTimer = clearTimeout(staleTimer);
     document.body.className = "live";
-    if (first || calm || !parts.map) {
+    if (first || skipAnimation || !parts.map) {
       show(parts);
     } else {
       name(map);
@@ -31,10 +31,10 @@ function follow() {
     }
     first = false;
   };
-  // A connection ends now and then, and is made again at once.
+  // The server ends the stream periodically. Mark the page stale only if reconnecting fails.
   events.onerror = () => {
     first = true;
-    silence ??= setTimeout(() => { document.body.className = "stale"; }, 3000);
+    staleTimer ??= setTimeout(() => { document.body.className = "stale"; }, 3000);
   };
 }
 

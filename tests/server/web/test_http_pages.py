@@ -1,4 +1,4 @@
-"""The pages for people, without a browser."""
+"""The web UI, tested without a browser."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ from urllib.parse import quote, urlencode
 import pytest
 import trio
 
-from redraft.http.markup import Html, element
+from redraft.common.metric import Series
+from redraft.http.pages import KEYS_PER_PAGE
+from redraft.http.plots import plot
+from redraft.http.rendering import render_blocks
 from support.http_house import Answer, HttpHouse
 from support.shards import WorldOfFour
 
@@ -17,7 +20,7 @@ EVIL = "<script>alert(1)</script>"
 
 
 class Page(HTMLParser):
-    """A page read strictly: each element is closed where it should be."""
+    """Parses a page and asserts that its elements are properly nested."""
 
     VOID = ("meta", "link", "input")
 
@@ -25,6 +28,7 @@ class Page(HTMLParser):
         super().__init__()
         self.open: list[str] = []
         self.names: list[str] = []
+        self.attributes: list[tuple[str, str | None]] = []
         self.text = ""
         assert answer.headers["content-type"].startswith("text/html")
         self.feed(answer.body.decode())
@@ -32,6 +36,7 @@ class Page(HTMLParser):
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
         self.names.append(tag)
+        self.attributes += attrs
         if tag not in self.VOID:
             self.open.append(tag)
 
@@ -53,12 +58,12 @@ async def post(house: HttpHouse, path: str, **fields: str) -> Answer:
     return await house.ask("POST", path, urlencode(fields).encode())
 
 
-async def test_the_first_page_says_how_it_is(house: HttpHouse) -> None:
+async def test_overview_shows_health_clients_and_errors(house: HttpHouse) -> None:
     page = Page(await house.ask("GET", "/"))
-    assert "Well: the node is alone, and each of 4 shards has a leader." in page.text
+    assert "Healthy: single node; all 4 shards have a leader." in page.text
     assert "leads 4 of 4" in page.text
     assert "no other was known" in page.text
-    assert "No client was answered with an error." in page.text
+    assert "No error replies." in page.text
     client = house.world.connect()
     client("HSET", "odd")
     client("CLIENT", "SETNAME", "<worker>")
@@ -69,7 +74,7 @@ async def test_the_first_page_says_how_it_is(house: HttpHouse) -> None:
     assert "the clock of this node is wrong" in Page(await house.ask("GET", "/")).text
 
 
-async def test_changes_come_by_themselves(house: HttpHouse) -> None:
+async def test_event_stream_sends_panels_named_after_page_elements(house: HttpHouse) -> None:
     stream = await trio.open_tcp_stream("127.0.0.1", house.http.port)
     await stream.send_all(b"GET /events HTTP/1.1\r\nHost: localhost\r\n\r\n")
     data = b""
@@ -79,9 +84,10 @@ async def test_changes_come_by_themselves(house: HttpHouse) -> None:
     parts = json.loads(data.partition(b"data: ")[2].partition(b"\n\n")[0])
     assert {"verdict", "map", "shards"} <= parts.keys()
     await stream.aclose()
+    assert {("id", name) for name in parts} <= set(Page(await house.ask("GET", "/")).attributes)
 
 
-async def test_keys_can_be_looked_at_whatever_they_are(house: HttpHouse) -> None:
+async def test_key_browser_previews_and_escapes_every_type(house: HttpHouse) -> None:
     client = house.world.connect()
     client("SET", EVIL, EVIL)
     client("HSET", b"\xff", "field", "1")
@@ -103,42 +109,80 @@ async def test_keys_can_be_looked_at_whatever_they_are(house: HttpHouse) -> None
         page = Page(await house.ask("GET", f"/browse?key={quote(key, safe='')}"))
         assert value in page.text
         assert page.names.count("script") == 1
-    assert "no such keys" in Page(await house.ask("GET", "/browse?prefix=none")).text
+    assert "No matching keys" in Page(await house.ask("GET", "/browse?prefix=none")).text
 
 
-async def test_a_line_is_a_command_that_leaves_nothing_behind(house: HttpHouse) -> None:
+async def test_console_keeps_no_connection_state(house: HttpHouse) -> None:
     page = Page(await post(house, "/command", line=r"SET 'a b' '\x00x'"))
     assert '"OK"' in page.text or "OK" in page.text
     assert house.world.connect()("GET", "a b") == b"\0x"
     for line, answer in (
         ("SELECT 1", "OK"), ("SUBSCRIBE c", ""), ("MULTI", "OK"), ("NOSUCH", "(error) ERR unknown command"),
-        ("SET 'a", "no command"), ("", ""),
+        ("SET 'a", "Invalid command"), ("", ""),
     ):  # fmt: skip
         assert answer in Page(await post(house, "/command", line=line)).text
     assert (await house.ask("GET", "/kv/a%20b")).body == b"\0x"
 
 
-async def test_an_action_is_confirmed_first(house: HttpHouse) -> None:
-    assert "hands over what it leads" in Page(await house.ask("GET", "/do/remove?which=7")).text
+async def test_actions_require_confirmation(house: HttpHouse) -> None:
+    assert "transfers leadership" in Page(await house.ask("GET", "/do/remove?which=7")).text
     answer = await post(house, "/do/remove?which=7")
     assert (answer.status, "node 7 is not a member" in Page(answer).text) == (409, True)
     for path in ("/do/remove", "/do/remove?which=x", "/do/rebalance?which=1", "/do/shutdown"):
         assert (await house.ask("GET", path)).status == 404
 
 
-async def test_a_page_of_another_site_cannot_press_the_buttons(house: HttpHouse) -> None:
+async def test_cross_origin_forms_and_framing_are_rejected(house: HttpHouse) -> None:
     answer = await house.ask("POST", "/command", b"line=FLUSHALL", Origin="http://evil.example")
     assert answer.status == 403
     assert "frame-ancestors 'none'" in (await house.ask("GET", "/")).headers["content-security-policy"]
 
 
-async def test_a_browser_says_that_the_button_is_of_this_site(house: HttpHouse) -> None:
+async def test_referrer_policy_allows_same_origin_forms(house: HttpHouse) -> None:
     policy = (await house.ask("GET", "/command")).headers["referrer-policy"]
-    # What a browser sends with a form: https://fetch.spec.whatwg.org/#append-a-request-origin-header
+    # The Origin that a browser sends with a form: https://fetch.spec.whatwg.org/#append-a-request-origin-header
     origin = "null" if policy == "no-referrer" else f"http://127.0.0.1:{house.http.port}"
     assert (await house.ask("POST", "/command", b"line=PING", Origin=origin)).status == 200
 
 
-def test_text_is_escaped_and_markup_is_not() -> None:
-    assert element("p", EVIL + '"', title='"') == '<p title="&quot;">&lt;script&gt;alert(1)&lt;/script&gt;&quot;</p>'
-    assert element("p", Html("<b>x</b>") + "<") == "<p><b>x</b>&lt;</p>"
+async def test_form_values_are_escaped(house: HttpHouse) -> None:
+    text = f'">{EVIL}'
+    for response in (await house.ask("GET", f"/browse?prefix={quote(text)}"), await post(house, "/command", line=text)):
+        page = Page(response)
+        assert ("value", text) in page.attributes
+        assert page.names.count("script") == 1
+
+
+async def test_key_browser_links_preserve_binary_keys(house: HttpHouse) -> None:
+    client, prefix = house.world.connect(), b"\xff &+/"
+    for number in range(KEYS_PER_PAGE + 1):
+        client("SET", prefix + b"%d" % number, "stored")
+    page = Page(await house.ask("GET", f"/browse?prefix={quote(prefix)}"))
+    *_, last_key, next_page = (str(value) for name, value in page.attributes if name == "href")
+    assert "stored" in Page(await house.ask("GET", last_key)).text
+    assert Page(await house.ask("GET", next_page)).text.count("no expiry") == 1
+
+
+def test_panels_show_a_degraded_cluster_and_escape_its_values() -> None:
+    shard = {"id": 1, "slots": "0-9", "leader-id": 0, "term": 2, "keys": None, "replicas": [1, 2]}
+    series = Series("Memory", "B", [2048, 1536], 60)
+    context = {
+        "warnings": [EVIL],
+        "status": {"node-id": 1},
+        "members": [{"id": 2, "address": EVIL, "role": "voter", "reachable": 0, "lag": None, "snapshot": None}],
+        "shards": [shard],
+        "shards_by_node": {2: [shard]},
+        "leader_counts": {2: 0},
+        "plots": [(series, plot(series))],
+        "migrations": [
+            {"id": 1, "slots": "5", "from": 1, "to": 2, "state": "done", "percent": 100, "keys": 1234, "pause-us": 4200}
+        ],
+        "leader_changes": [],
+        "clients": [],
+        "slowlog": [[1, 0, 20_000, ["GET", EVIL], "127.0.0.1:1"]],
+        "errors": [],
+    }
+    html = "".join(render_blocks("panels.html", context).values())
+    assert "<script>" not in html
+    for text in ("unreachable", "shard 1, no leader", "peak 2 kB in the last 2 min", "1,234", "4.2 ms", "GET &lt;"):
+        assert text in html

@@ -1,0 +1,53 @@
+"""Renders the web pages from the Jinja2 templates in `templates/`. Every value is HTML-escaped."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import Any
+
+from jinja2 import Environment, PackageLoader, StrictUndefined
+from starlette.responses import HTMLResponse, Response
+
+from redraft.http.plots import format_quantity
+from redraft.http.view import as_text
+
+HEADERS = {
+    "content-security-policy": (
+        "default-src 'self'; img-src 'self' data:; frame-ancestors 'none'; base-uri 'none'; form-action 'self'"
+    ),
+    "referrer-policy": "same-origin",
+    "x-content-type-options": "nosniff",
+    "cache-control": "no-store",
+}
+"""Response headers of every page. Under `no-referrer`, browsers would submit forms with `Origin: null`, which
+`gate.Gate` rejects."""
+
+
+def _format_utc(time_ms: int) -> str:
+    return datetime.fromtimestamp(time_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S")
+
+
+_ENVIRONMENT = Environment(
+    loader=PackageLoader("redraft.http"),
+    autoescape=True,
+    undefined=StrictUndefined,
+    trim_blocks=True,
+    lstrip_blocks=True,
+    auto_reload=False,
+)
+_ENVIRONMENT.filters.update(quantity=format_quantity, text=as_text, thousands="{:,.0f}".format, utc=_format_utc)
+_TEMPLATES = {name: _ENVIRONMENT.get_template(name) for name in _ENVIRONMENT.list_templates(extensions=["html"])}
+"""Compiled at import, so that the first request does not stall the node's event loop."""
+
+
+def render_page(name: str, context: Mapping[str, Any], status: int = 200) -> Response:
+    """Render a template as a complete HTML response."""
+    return HTMLResponse(_TEMPLATES[name].render(context), status, HEADERS)
+
+
+def render_blocks(name: str, context: Mapping[str, Any]) -> dict[str, str]:
+    """Render each block of a template separately. Returns the HTML by block name."""
+    template = _TEMPLATES[name]
+    variables = template.new_context(dict(context))
+    return {block: "".join(render(variables)) for block, render in template.blocks.items()}
