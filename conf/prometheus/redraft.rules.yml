@@ -1,4 +1,4 @@
-# Alerts for Prometheus. What to do about each stands in docs/operations.md.
+# Prometheus alerting rules. The manual in docs/ describes how to respond to each.
 #
 #   rule_files: [redraft.rules.yml]
 #   scrape_configs:
@@ -14,21 +14,21 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is unreachable"
 
       - alert: RedraftNotReady
         expr: redraft_ready == 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is not ready; its /readyz says why"
+          summary: "{{ $labels.instance }} is not ready; see its /readyz for the reason"
 
       - alert: RedraftNoLeader
         expr: max by (shard) (redraft_shard_has_leader) == 0
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "nobody leads shard {{ $labels.shard }}: its keys cannot be read or written"
+          summary: "shard {{ $labels.shard }} has no leader: its keys cannot be read or written"
 
       - alert: RedraftElections
         expr: max by (shard) (changes(redraft_shard_term[15m])) > 3
@@ -41,14 +41,14 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "node {{ $labels.node }} lacks {{ $value }} entries of shard {{ $labels.shard }}"
+          summary: "node {{ $labels.node }} lags by {{ $value }} entries on shard {{ $labels.shard }}"
 
       - alert: RedraftDiskNearlyFull
         expr: redraft_disk_free_ratio < 0.1
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the disk of {{ $labels.instance }} are free"
+          summary: "{{ $labels.instance }} has only {{ $value | humanizePercentage }} free disk space"
 
       - alert: RedraftCorruption
         expr: redraft_corrupt_stores > 0 or increase(redraft_corruptions_total[1d]) > 0
@@ -61,7 +61,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "one in a hundred fsyncs of {{ $labels.instance }} takes {{ $value | humanizeDuration }}"
+          summary: "p99 fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
 
       - alert: RedraftArchiveFailing
         expr: redraft_archive_failing > 0
@@ -75,21 +75,21 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "the keys of {{ $labels.instance }} take {{ $value | humanizePercentage }} of maxmemory"
+          summary: "{{ $labels.instance }} is using {{ $value | humanizePercentage }} of maxmemory"
 
       - alert: RedraftHeldUp
         expr: histogram_quantile(0.99, rate(redraft_tick_duration_seconds_bucket[5m])) > 0.1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "clients of {{ $labels.instance }} wait for one another, one in a hundred for {{ $value | humanizeDuration }}"
+          summary: "the event loop on {{ $labels.instance }} is stalling: p99 tick duration is {{ $value | humanizeDuration }}"
 
       - alert: RedraftClockWrong
         expr: abs(redraft_clock_offset_seconds) > 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "the clock of {{ $labels.instance }} is {{ $value }} s ahead of a majority's"
+          summary: "the clock of {{ $labels.instance }} differs from the majority by {{ $value }} s"
 
       - alert: RedraftClientsRefused
         expr: increase(redraft_connections_rejected_total[5m]) > 0

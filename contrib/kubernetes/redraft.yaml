@@ -1,4 +1,4 @@
-# Three nodes, as `helm template redraft chart` makes them of the chart beside this file.
+# A three-node cluster, generated from the chart in this directory by `helm template redraft chart`.
 #
 #   kubectl create secret generic redraft --from-literal=password=… --from-literal=cluster-secret=…
 #   kubectl apply -f redraft.yaml
@@ -16,7 +16,7 @@ spec:
     - from:
         - podSelector: {}
 ---
-# Never more than one node at a time is taken away on purpose.
+# Limits voluntary disruptions to one node at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -26,7 +26,7 @@ spec:
   selector:
     matchLabels: {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: redraft}
 ---
-# A node that stops asks how many there shall be.
+# Lets a stopping pod read the desired replica count, to detect a scale-down.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -47,7 +47,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: redraft}
 subjects:
   - {kind: ServiceAccount, name: redraft}
 ---
-# The nodes, each by its own name.
+# Headless service: a stable DNS name for each node.
 apiVersion: v1
 kind: Service
 metadata:
@@ -55,13 +55,13 @@ metadata:
   labels: &labels {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: redraft}
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true  # they need each other to become ready
+  publishNotReadyAddresses: true  # nodes must reach each other to become ready
   selector: *labels
   ports:
     - {name: redis, port: 6379}
     - {name: http, port: 8080}
 ---
-# For clients: any node that is ready.
+# Client service: routes to any ready node.
 apiVersion: v1
 kind: Service
 metadata:
@@ -79,7 +79,7 @@ metadata:
 spec:
   serviceName: redraft-nodes
   replicas: 3
-  podManagementPolicy: Parallel  # founders wait for each other
+  podManagementPolicy: Parallel  # the initial members must start together
   selector:
     matchLabels: {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: redraft}
   template:
@@ -87,7 +87,7 @@ spec:
       labels: {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: redraft}
     spec:
       serviceAccountName: redraft
-      terminationGracePeriodSeconds: 300  # a node that stops hands over what it leads, and writes its data
+      terminationGracePeriodSeconds: 300  # time to transfer leadership and flush
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -129,10 +129,10 @@ spec:
             - {name: redis, containerPort: 6379}
             - {name: http, containerPort: 8080}
           lifecycle:
-            preStop:  # a pod that `kubectl scale` takes away for good leaves the cluster
+            preStop:  # on scale-down, remove the node from the cluster
               exec:
                 command: [/bin/sh, -ec, 'REDISCLI_AUTH=$PASSWORD exec redraft leave --if-scaled-down "$CLUSTER"']
-          startupProbe:  # reading the data takes as long as it takes
+          startupProbe:  # loading a large dataset can take a long time
             httpGet: {path: /livez, port: http}
             periodSeconds: 5
             failureThreshold: 720

@@ -1,5 +1,5 @@
-# Disks for the nodes, as an example for AWS: every write waits for an fsync, so have solid-state disks. What was written
-# stays when a claim is deleted. Name the class to the chart: --set storage.className=redraft
+# Example storage class for AWS. Use SSDs, because every write waits for an fsync. Volumes are retained when their
+# claim is deleted. To use it with the chart: --set storage.className=redraft
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:

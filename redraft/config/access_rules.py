@@ -39,7 +39,7 @@ class _User:
 
 
 def password_digest(password: bytes) -> str:
-    """A password as ACL rules show it."""
+    """Return the SHA-256 hex digest that represents a password in ACL rules."""
     return hashlib.sha256(password).hexdigest()
 
 

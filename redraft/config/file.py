@@ -1,16 +1,14 @@
-"""The format of `redis.conf`: lines, quotes, `include`, and writing a file anew without spoiling it.
+r"""The `redis.conf` file format: tokenizing, quoting, `include`, and atomic replacement.
 
-A line is an option's name and its words. A word may stand in double quotes, with escapes (`\\n \\r \\t \\a \\b \\xHH`),
-or in single ones; a closing quote ends its word. Lines that begin with `#` are comments. `include PATH` reads another
-file at its place (the path may have `*`, as in Redis); later lines win.
+A line is an option name followed by arguments. An argument may be double-quoted, with escapes (`\n \r \t \a \b \xHH`),
+or single-quoted; a closing quote must end the argument. Lines starting with `#` are comments. `include PATH` inserts
+another file and accepts `*`, as in Redis. Later lines override earlier ones.
 
-Files are text in UTF-8; bytes that are not are kept as they are (surrogateescape): a password or a path may hold any.
-A byte order mark is skipped, and may select UTF-16 or UTF-32. Lines end in LF, CRLF or CR.
+Files are UTF-8. Invalid bytes are preserved (surrogateescape), since passwords and paths may contain any. A byte order
+mark is skipped, and may select UTF-16 or UTF-32. Lines end in LF, CRLF or CR.
 
 Invariants: `split_line(" ".join(map(quote, words))) == words`; `write_atomically` leaves either the old file or the new
-one, whatever happens in between.
-
-Left out: what the options mean (settings.py).
+one, even after a crash.
 """
 
 from __future__ import annotations
@@ -30,7 +28,7 @@ from redraft.errors import UserError
 
 ENCODING = "utf-8"
 MAX_INCLUDES_DEEP = 16
-"""A file that includes itself is found out at this depth."""
+"""Maximum nesting of `include`, which also catches include cycles."""
 _BOM = "\ufeff"
 _WIDE_ENCODINGS = {
     (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE): "utf-32",
@@ -46,21 +44,21 @@ _PLAIN = re.compile(r"[^\s\"'\\#\x00-\x1f\x7f\udc80-\udcff][^\s\"'\\\x00-\x1f\x7
 
 
 class Line(NamedTuple):
-    """One line that sets an option. `place` names it in messages, without passwords."""
+    """One configuration directive. `place` identifies it in error messages, with passwords redacted."""
 
     name: str
     words: tuple[str, ...]
     place: str
     exit_code: int = 1
-    """The status of a process that ends because of it."""
+    """The process exit code if this line is invalid."""
 
     def error(self, reason: object) -> UserError:
-        """The error that refuses this line."""
+        """Build the error that rejects this line."""
         return UserError(f"redraft: {self.place}: {reason}", self.exit_code)
 
 
 def split_line(text: str) -> list[str] | None:
-    """The words of a line, None if its quotes do not fit."""
+    """Split a line into arguments. Returns None if its quotes are unbalanced."""
     words: list[str] = []
     at = 0
     while True:
@@ -83,7 +81,8 @@ def split_line(text: str) -> list[str] | None:
 
 
 def _quoted(text: str, at: int, letters: list[str]) -> int | None:
-    """Read what stands in the quotes that open at `at`; the index behind them, None if they do not close a word."""
+    """Append the quoted text at `at` to `letters`. Returns the index after the closing quote, or None if that quote is
+    missing or does not end the argument."""
     quote, at = text[at], at + 1
     while at < len(text) and text[at] != quote:
         if quote == '"' and (match := _HEX_BYTE.match(text, at)):
@@ -100,12 +99,12 @@ def _quoted(text: str, at: int, letters: list[str]) -> int | None:
 
 
 def _bytes_joined(word: str) -> str:
-    """Escapes may spell one character byte by byte: read the bytes again as one text."""
+    """Decode an argument again, because hex escapes may spell out a multi-byte character."""
     return word.encode(ENCODING, "surrogateescape").decode(ENCODING, "surrogateescape")
 
 
 def quote(word: str) -> str:
-    """The word as it may stand in a line; in double quotes only where it needs them."""
+    """Quote and escape an argument for a configuration file, if necessary."""
     if _PLAIN.fullmatch(word):
         return word
     letters = []
@@ -120,7 +119,7 @@ def quote(word: str) -> str:
 
 
 def read_text(path: str, kind: str = "config file") -> str:
-    """The text of a file, `-` being standard input. Raises UserError."""
+    """Read a text file, or standard input for `-`. Raises UserError."""
     try:
         if path == "-":
             data = sys.stdin.buffer.read()
@@ -138,17 +137,17 @@ def read_text(path: str, kind: str = "config file") -> str:
 
 
 def split_lines(text: str) -> list[str]:
-    """Lines without their ends and byte order marks, which concatenated files also have in the middle."""
+    """Split text into lines and strip byte order marks, which also occur inside concatenated files."""
     return [line.lstrip(_BOM) for line in _LINE_END.split(text)]
 
 
 def line_end(text: str) -> str:
-    """The line end that a text uses."""
+    """Detect the line ending that a text uses."""
     return match[0] if (match := _LINE_END.search(text)) else "\n"
 
 
 def parse_text(text: str, name: str, deep: int = 0, *, quoting: bool = True) -> Iterator[Line]:
-    """The lines of a file's text that set options, those of included files at their place. Raises UserError."""
+    """Yield the directives of a configuration text, expanding includes. Raises UserError."""
     for number, raw in enumerate(split_lines(text), 1):
         stripped = raw.strip(_SPACES)
         if not stripped or stripped.startswith("#"):
@@ -179,7 +178,7 @@ def _for_locale(word: str) -> str:
 
 
 def option_of(raw: str) -> str:
-    """The name of the option that a raw line sets, empty where it sets none."""
+    """Return the name of the option that a raw line sets, or an empty string."""
     stripped = raw.strip(_SPACES)
     if not stripped or stripped.startswith("#"):
         return ""
@@ -188,7 +187,7 @@ def option_of(raw: str) -> str:
 
 
 def write_atomically(path: str, text: str) -> None:
-    """Replace a file: written aside, forced to disk, renamed; it keeps its mode. Raises OSError."""
+    """Replace a file by write, fsync and rename, preserving its mode. Raises OSError."""
     path = os.path.realpath(path)
     directory = os.path.dirname(path)
     handle, temporary = tempfile.mkstemp(prefix=os.path.basename(path) + ".", suffix=".new", dir=directory)

@@ -1,12 +1,11 @@
-"""The options of Redis and Valkey that are accepted and change nothing, each group with the reason.
+"""Redis and Valkey options that are accepted but have no effect, grouped by reason.
 
-People bring the configuration files, the tools and the test suites that they have; most set an option or two that speak
-of machinery redraft does not have (a fork, an append-only file, a replica link, jemalloc). Refusing them would help
-nobody; to accept them in silence would be a lie. So they are kept, told by CONFIG GET, and mentioned once in the log
-when they are set to something else than the default.
+Existing configuration files, tools and test suites often set options for mechanisms that redraft lacks (fork, AOF,
+replication links, jemalloc). These values are stored and reported by CONFIG GET. A non-default value is logged once, so
+that it is not ignored silently.
 
-An option that gets an effect moves from here to options.py. A security setting may be inert only if ignoring it grants
-no access; the others are enforced, or listed in `UNENFORCEABLE`.
+An option moves to options.py when it is implemented. A security setting may be ignored only if that grants no access;
+the others are enforced or listed in `UNENFORCEABLE`.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ class Row(NamedTuple):
 
 
 class Group(NamedTuple):
-    """Options that mean nothing for one reason."""
+    """Options that are ignored for the same reason."""
 
     reason: str
     rows: tuple[Row, ...]
@@ -70,12 +69,12 @@ UNENFORCEABLE = {
     "tls-auth-clients-user": ("off", "there is one user, so use tls-auth-clients and requirepass"),
     "tls-auto-reload-interval": ("0", "run CONFIG SET tls-cert-file after renewing a certificate"),
 }
-"""Security settings that stop a start: the one value that is accepted because it turns the feature off, and advice."""
+"""Security settings that prevent startup: name -> (the only accepted value, which disables the feature; advice)."""
 
 INERT = (
     _group(
-        "Every write is in the Raft log before it is acknowledged; there is no second append-only file to switch on or "
-        "off (Redis's default of appendonly is no).",
+        "Every write is in the Raft log before it is acknowledged; there is no separate append-only file to enable "
+        "or disable (in Redis, appendonly defaults to no).",
         _row("appendonly", _YES_NO, "yes"),
         _row("appendfilename", _TEXT, "appendonly.aof", fixed=True),
         _row("appenddirname", _TEXT, "appendonlydir", fixed=True),
@@ -90,8 +89,8 @@ INERT = (
         *_newer(_SIZE, {"aof-load-corrupt-tail-max-size": "0"}),
     ),
     _group(
-        "There is no RDB file. SAVE and BGSAVE flush memory to the image; flush-dirty-keys and flush-log-bytes say "
-        "when that happens by itself, save does not, and save \"\" switches nothing off.",
+        "There is no RDB file. SAVE and BGSAVE flush memory to the image. Automatic flushes are controlled by "
+        "flush-dirty-keys and flush-log-bytes, not by save, and save \"\" does not disable persistence.",
         _row("save", Save(), ("3600", "1", "300", "100", "60", "10000")),
         _row("dbfilename", _TEXT, "dump.rdb"),
         _row("rdbcompression", _YES_NO, "yes"),
@@ -105,8 +104,8 @@ INERT = (
         *_newer(Enum(("strict", "relaxed")), {"rdb-version-check": "strict"}),
     ),
     _group(
-        "A replica here is a member of a Raft group, not a follower over a replication link: with replicaof a node "
-        "copies nothing and accepts writes (use redraft import).",
+        "Replicas are members of a Raft group and do not use Redis replication. A node with replicaof copies "
+        "nothing and accepts writes (use redraft import).",
         _row("replicaof", Words(2), "", "slaveof", fixed=True),
         _row("replica-serve-stale-data", _YES_NO, "yes", "slave-serve-stale-data"),
         _row("replica-read-only", _YES_NO, "yes", "slave-read-only"),
@@ -140,7 +139,7 @@ INERT = (
         *_newer(_TEXT, {"primaryuser": ""}),
     ),
     _group(
-        "redraft's cluster is kept by Raft, not by gossip; it needs none of these.",
+        "Cluster state is replicated by Raft; there is no gossip protocol or cluster bus to configure.",
         _row("cluster-enabled", _YES_NO, "no", fixed=True),
         _row("cluster-config-file", _TEXT, "nodes.conf", fixed=True),
         _row("cluster-port", _PORT, "0", fixed=True),
@@ -172,13 +171,13 @@ INERT = (
         *_newer(_TEXT, {"slot-migration-max-failover-repl-bytes": "0"}),
     ),
     _group(
-        "TLS sessions are resumed by tickets that the clients keep; the server has no cache of them.",
+        "TLS sessions resume with client-side tickets; the server has no session cache.",
         _row("tls-session-caching", _YES_NO, "yes"),
         _row("tls-session-cache-size", _INT, "20480"),
         _row("tls-session-cache-timeout", _INT, "300"),
     ),
     _group(
-        "Keys are freed as they go, in slices of a tick; nothing is handed to another thread.",
+        "Deleted keys are always freed incrementally in the event loop, not in a background thread.",
         _row("lazyfree-lazy-eviction", _YES_NO, "no"),
         _row("lazyfree-lazy-expire", _YES_NO, "no"),
         _row("lazyfree-lazy-server-del", _YES_NO, "no"),
@@ -187,7 +186,7 @@ INERT = (
         _row("replica-lazy-flush", _YES_NO, "no", "slave-lazy-flush"),
     ),
     _group(
-        "Python's memory is not jemalloc's, its dictionaries grow by themselves, and no value is compressed.",
+        "redraft does not use jemalloc, Python manages rehashing, and values are not compressed in memory.",
         _row("activerehashing", _YES_NO, "yes"),
         _row("activedefrag", _YES_NO, "no"),
         _row("active-defrag-ignore-bytes", _SIZE, "100mb"),
@@ -203,21 +202,21 @@ INERT = (
         *_newer(_TEXT, {"hash-seed": ""}),
     ),
     _group(
-        "Keys are removed at the pace at which their times end; there is no effort to choose.",
+        "Active expiry removes keys at the rate at which they expire and needs no tuning.",
         _row("active-expire-effort", Int(1, 10), "1"),
         _row("dynamic-hz", _YES_NO, "yes"),
     ),
     _group(
-        "What clients hold is bounded for each of them, by client-query-buffer-limit and client-output-buffer-limit, "
-        "and not for all together.",
+        "Client buffers are limited per client, by client-query-buffer-limit and client-output-buffer-limit, not in "
+        "total.",
         _row("maxmemory-clients", MemoryOrPercent(), "0"),
     ),
     _group(
-        "Client-side caching is not yet there.",
+        "Client-side caching is not supported.",
         _row("tracking-table-max-keys", _LONG, "1000000"),
     ),
     _group(
-        "The process stays in the foreground and is one process; a supervisor (systemd, a container) does the rest.",
+        "The server runs as one foreground process; use a supervisor (systemd, a container runtime) to manage it.",
         _row("daemonize", _YES_NO, "no", fixed=True),
         _row("supervised", Enum(("upstart", "systemd", "auto", "no")), "no", fixed=True),
         _row("pidfile", _TEXT, "", fixed=True),
@@ -240,8 +239,7 @@ INERT = (
         _row("ignore-warnings", _TEXT, ""),
     ),
     _group(
-        "The server writes its log itself (logfile, log-format); an error of its own is logged there with all that is "
-        "known.",
+        "The server writes its own log (logfile, log-format), which includes the details of internal errors.",
         _row("syslog-enabled", _YES_NO, "no", fixed=True),
         _row("syslog-ident", _TEXT, "redis", fixed=True),
         _row("syslog-facility", Enum(("user", *(f"local{number}" for number in range(8)))), "local0", fixed=True),
@@ -252,8 +250,7 @@ INERT = (
         *_newer(_LONG, {"watchdog-period": "0"}),
     ),
     _group(
-        "What is in a value must be the same on every replica, whatever each node's configuration says at the moment: "
-        "Redis's defaults are constants here.",
+        "Values must be identical on all replicas regardless of local configuration, so Redis's defaults always apply.",
         _row("hll-sparse-max-bytes", _SIZE, "3000"),
         *_newer(_TEXT, {"locale-collate": ""}),
     ),

@@ -1,4 +1,4 @@
-"""Kinds of options that hold several values (`option_kinds` has those that hold one)."""
+"""Multi-valued option types. Single-valued types are in `scalar_types`."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from redraft.config.scalar_types import LONG_MAX, Int, Kind, OptionError, parse_
 
 _DECIMAL = re.compile(r"-?([0-9]+\.?[0-9]*|\.[0-9]+)(e[-+]?[0-9]{1,3})?", re.IGNORECASE | re.ASCII)
 _SHOWN_PERCENTILE = "%.10g"
-"""Redis shows ten digits; no more are kept, so that what is shown is the value."""
+"""Redis reports ten digits. Values are rounded to match, so that they round-trip."""
 
 
 @dataclass(frozen=True)
 class Words(Kind):
-    """Up to `limit` words, of any text; no word at all where one empty word stands."""
+    """Up to `limit` strings. A single empty string means an empty list."""
 
     limit: int = 16
     too_many: str = "wrong number of arguments"
@@ -39,7 +39,7 @@ class Words(Kind):
 
 @dataclass(frozen=True)
 class Ints(Kind):
-    """Exactly `count` whole numbers from `low` to `high`."""
+    """Exactly `count` integers from `low` to `high`."""
 
     count: int
     low: int
@@ -89,7 +89,7 @@ class Percentiles(Kind):
 
 
 class Save(Kind):
-    """Pairs of seconds and changes. Lines add up; an empty word, or a CONFIG SET, starts anew."""
+    """`save`: pairs of seconds and changes. Lines accumulate; an empty argument or CONFIG SET resets the list."""
 
     several = True
 
@@ -112,7 +112,7 @@ class Save(Kind):
 
 
 class Renames(Kind):
-    """`rename-command`: a command and the name by which clients call it, an empty one for not at all. Lines add up."""
+    """`rename-command`: a command and its new name, or an empty name to disable it. Lines accumulate."""
 
     several = True
 
@@ -129,7 +129,8 @@ class Renames(Kind):
 
 
 class OutputLimit(NamedTuple):
-    """When a client that does not read is closed: at `hard_bytes`, or `soft_seconds` above `soft_bytes`; 0 is never."""
+    """Output buffer limits: disconnect at `hard_bytes`, or after `soft_seconds` above `soft_bytes`. 0 means no
+    limit."""
 
     hard_bytes: int
     soft_bytes: int
@@ -137,7 +138,7 @@ class OutputLimit(NamedTuple):
 
 
 class OutputLimits(NamedTuple):
-    """The limits of the three classes of clients."""
+    """Output buffer limits for the three client classes."""
 
     normal: OutputLimit
     replica: OutputLimit
@@ -145,7 +146,7 @@ class OutputLimits(NamedTuple):
 
 
 class OutputLimitsKind(Kind):
-    """`client-output-buffer-limit`: quadruples of class, hard, soft and seconds; a class left out keeps its limit."""
+    """`client-output-buffer-limit`: groups of class, hard, soft and seconds. Omitted classes are unchanged."""
 
     several = True
     _classes = {"normal": "normal", "replica": "replica", "slave": "replica", "pubsub": "pubsub"}
@@ -177,7 +178,7 @@ class OutputLimitsKind(Kind):
 
 
 class EventClasses(Kind):
-    """`notify-keyspace-events`: letters; `A` stands for all classes of events but `m` and `n`."""
+    """`notify-keyspace-events` flags. `A` means all event classes except `m` and `n`."""
 
     _all = "g$lshzxetd"
 

@@ -1,13 +1,10 @@
-"""What an option's value may be: from words to a value and back.
+"""Single-valued option types: parsing and formatting.
 
-A `Kind` reads the words that stand after an option's name in a file, on the command line or in CONFIG SET, and tells
-them back in two manners: `show`, as CONFIG GET answers (plain bytes, `1073741824`), and `lines`, as a file has it
-(`1gb`, several lines for `save`). A word that does not fit raises `OptionError`, whose text is Redis 7.0's, letter for
-letter, so that the three ways in speak alike.
+A `Kind` parses an option's arguments from a file, the command line or CONFIG SET. It formats the value for CONFIG GET
+(`show`: `1073741824`) or for a file (`lines`: `1gb`, or several lines for `save`). Invalid input raises `OptionError`
+with the exact text of Redis 7.0, whatever its source.
 
-Invariants: `parse(words of lines(value)) == value` for every value a kind can have; values are immutable.
-
-Left out: quoting and comments (config_file.py); which options there are (options.py); what an option does (its user).
+Invariants: parsing the output of `lines(value)` yields `value`; values are immutable.
 """
 
 from __future__ import annotations
@@ -30,44 +27,44 @@ _MEMORY_UNITS = {"": 1, "b": 1, "k": 1000, "kb": 1 << 10, "m": 10**6, "mb": 1 <<
 
 
 class OptionError(RedraftError):
-    """A value does not fit its option; `str(error)` says what would, in Redis's words."""
+    """An option value is invalid. The message says what was expected, in Redis's wording."""
 
 
 class Kind:
-    """One kind of value; the base takes exactly one word and keeps it as text."""
+    """Base class of option types. By default it accepts exactly one argument as a string."""
 
     several = False
-    """Whether the value may be several words. CONFIG SET then splits its one argument at spaces."""
+    """Whether the option takes multiple arguments. If so, CONFIG SET splits its value at spaces."""
 
     def parse(self, words: Sequence[str], current: Any = None, *, adding: bool = False) -> Any:
-        """The value that `words` stand for.
+        """Parse the option's arguments into a value.
 
-        `current` is the value so far, for kinds whose words may change only a part of it; `adding` says that an earlier
-        line of the same configuration has set it (lines of `save` add up). Raises OptionError.
+        `current` is the existing value, for types that allow partial updates. `adding` means that an earlier line of
+        the same configuration set the option (`save` lines accumulate). Raises OptionError.
         """
         if len(words) != 1:
             raise OptionError("wrong number of arguments")
         return self.parse_word(words[0])
 
     def parse_word(self, word: str) -> Any:
-        """The value of one word."""
+        """Parse a single argument."""
         return word
 
     def show(self, value: Any) -> str:
-        """The value as CONFIG GET tells it."""
+        """Format the value for CONFIG GET."""
         return str(value)
 
     def lines(self, value: Any) -> list[list[str]]:
-        """The value as words of one or more lines of a file."""
+        """Format the value as the arguments of one or more configuration lines."""
         return [[self.show(value)]]
 
 
 class Text(Kind):
-    """Any one word."""
+    """An arbitrary string."""
 
 
 class Secret(Kind):
-    """Any bytes, for comparison with what a client sends."""
+    """A secret, stored as bytes for comparison with client input."""
 
     def parse_word(self, word: str) -> bytes:
         return os.fsencode(word)
@@ -77,14 +74,14 @@ class Secret(Kind):
 
 
 class Directory(Kind):
-    """A path, made absolute when it is read, since the process may change its directory later."""
+    """A path, made absolute when parsed because the working directory may change later."""
 
     def parse_word(self, word: str) -> str:
         return os.path.abspath(word)
 
 
 class Bool(Kind):
-    """yes or no."""
+    """A boolean, written as yes or no."""
 
     def parse_word(self, word: str) -> bool:
         lowered = word.lower()
@@ -97,7 +94,7 @@ class Bool(Kind):
 
 
 class Switch(Bool):
-    """yes or no; yes where it stands alone."""
+    """A boolean that means yes when given without an argument."""
 
     def parse(self, words: Sequence[str], current: Any = None, *, adding: bool = False) -> Any:
         return super().parse(words or ("yes",), current, adding=adding)
@@ -111,7 +108,7 @@ def _check_bounds(value: int, low: int, high: int) -> int:
 
 @dataclass(frozen=True)
 class Int(Kind):
-    """A whole number from `low` to `high`; what is accepted but senseless is moved into `clamp`."""
+    """An integer from `low` to `high`. Accepted values are then clamped to the range `clamp`, if set."""
 
     low: int = 0
     high: int = INT_MAX
@@ -126,7 +123,7 @@ class Int(Kind):
 
 @dataclass(frozen=True)
 class IntOrAuto(Int):
-    """A whole number, or `auto`, which is 0."""
+    """An integer, or `auto`, which is stored as 0."""
 
     def parse_word(self, word: str) -> int:
         return 0 if word.lower() == "auto" else super().parse_word(word)
@@ -154,7 +151,7 @@ class Octal(Kind):
 
 
 def parse_memory(word: str) -> int | None:
-    """Bytes of `1000`, `1k`, `1kb`, `1m`, `1mb`, `1g`, `1gb`, in any case; None if it is none of these."""
+    """Parse a case-insensitive size such as `1000`, `1k`, `1kb` or `1gb` into bytes. Returns None if invalid."""
     match = _MEMORY.fullmatch(word)
     if match is None:
         return None
@@ -162,7 +159,7 @@ def parse_memory(word: str) -> int | None:
 
 
 def show_memory(value: int) -> str:
-    """Bytes as a file has them: the largest unit that divides them."""
+    """Format a size with the largest unit that divides it exactly."""
     for unit in ("gb", "mb", "kb"):
         if value and value % _MEMORY_UNITS[unit] == 0:
             return f"{value // _MEMORY_UNITS[unit]}{unit}"
@@ -187,7 +184,7 @@ class Memory(Kind):
 
 
 class MemoryOrPercent(Kind):
-    """A number of bytes, or a part of maxmemory, which is kept as a negative number, as Redis does."""
+    """A size in bytes, or a percentage of maxmemory, which is stored as a negative number as in Redis."""
 
     def parse_word(self, word: str) -> int:
         if word.endswith("%"):
@@ -208,7 +205,7 @@ class MemoryOrPercent(Kind):
 
 @dataclass(frozen=True)
 class Enum(Kind):
-    """One of a few words."""
+    """One of a fixed set of keywords."""
 
     words: tuple[str, ...]
 
@@ -221,7 +218,7 @@ class Enum(Kind):
 
 @dataclass(frozen=True)
 class OptionalEnum(Enum):
-    """One of a few words, or empty for unset. CONFIG GET reports `implied` for an unset value."""
+    """A keyword, or empty for unset. CONFIG GET reports `implied` for an unset value."""
 
     implied: str
 
@@ -237,7 +234,7 @@ class OptionalEnum(Enum):
 
 @dataclass(frozen=True)
 class Flags(Enum):
-    """Some of a few words, told in the order of their declaration; the first of them stands for none."""
+    """A set of keywords, formatted in declaration order. The first keyword denotes the empty set."""
 
     several = True
 
@@ -250,5 +247,5 @@ class Flags(Enum):
 
 
 def words_of(kind: Kind, argument: str) -> list[str]:
-    """The words of CONFIG SET's one argument."""
+    """Split a CONFIG SET value into the option's arguments."""
     return argument.split(" ") if kind.several else [argument]

@@ -1,22 +1,18 @@
-"""The configuration of a node: each option an attribute, read by name, changed as CONFIG SET changes it.
+"""A node's configuration, with one attribute per option declared in options.py.
 
     settings = Settings.from_command_line(["redraft.conf", "--port", "7001"])
-    settings.port                                   # 7001; a plain attribute, as fast as any
-    settings.on_change("maxclients", apply)         # called after CONFIG SET; may refuse with OptionError
-    settings.set_many([(b"maxclients", b"50")])     # all of them or none; raises CommandError
+    settings.port                                   # 7001; a plain attribute
+    settings.on_change("maxclients", apply)         # called after CONFIG SET; may raise OptionError
+    settings.set_many([(b"maxclients", b"50")])     # atomic; raises CommandError
 
-Theory: an option is declared once (options.py); this module only applies the declarations. Values come from the
-defaults, then the lines of the file, then the command line, later ones winning. All values are immutable objects, so
-that a change is one assignment and a failed one is undone by assigning the old value.
+The command line overrides the file, which overrides the defaults. Values are immutable, so a change is one assignment
+and a rollback is another.
 
-`rewrite` finds a text that reads back as the present values, and touches as little of the old one as it can: a line
-whose option still has the value that it says stays as it is, comments and order included; another line is replaced
-where it stands; what no line says yet is put at the end. That the text reads back right is checked, not argued, so
-`include` and options named twice need no rules of their own.
+`rewrite` edits the file minimally: it keeps comments, order and lines that are still correct, replaces outdated lines
+in place, and appends missing options. It verifies the result by parsing it, so includes and repeated options need no
+special handling.
 
-Invariants (`check`): each option has an attribute whose value its kind can show and read back.
-
-Left out: the kinds of value (option_kinds.py), the file's format (config_file.py), and what options do.
+Invariant (`check`): every option's value round-trips through its type's formatter and parser.
 """
 
 from __future__ import annotations
@@ -59,9 +55,9 @@ _POWER_LOSS = {"everysec": "the last second of acknowledged writes", "no": "any 
 
 
 class Settings:
-    """The present value of every option, under its name with `_` for `-`.
+    """The current value of every option, as an attribute named with `_` in place of `-`.
 
-    Those that other code reads are annotated here for the type checker; a test compares the list with the declarations.
+    Options that other code reads are annotated for the type checker; a test compares them with the declarations.
     """
 
     acl_pubsub_default: str
@@ -177,9 +173,9 @@ class Settings:
     zset_max_listpack_value: int
 
     def __init__(self, **values: object) -> None:
-        """The defaults, and `values` by attribute name, as words of a file or as plain numbers and booleans."""
+        """Apply `values`, keyed by attribute name, over the defaults. Each is a string, number or boolean."""
         self.config_file = ""
-        """The absolute path of the file that was read; empty when there was none."""
+        """Absolute path of the configuration file, or empty if there is none."""
         self._on_change: dict[str, list[Callable[[], None]]] = {}
         for option in OPTIONS:
             setattr(self, option.attribute, option.default_value)
@@ -190,7 +186,7 @@ class Settings:
 
     @classmethod
     def from_command_line(cls, words: Sequence[str]) -> Settings:
-        """`[FILE | -] [--OPTION VALUE ...]`, as redis-server reads it; also `--OPTION=VALUE`. Raises UserError."""
+        """Parse `[FILE | -] [--OPTION VALUE ...]` like redis-server, plus `--OPTION=VALUE`. Raises UserError."""
         settings = cls()
         rest = list(words)
         lines: list[Line] = []
@@ -207,11 +203,11 @@ class Settings:
         return self.client_output_buffer_limit.normal
 
     def value(self, option: Option) -> Any:
-        """The present value of an option."""
+        """Return the current value of an option."""
         return getattr(self, option.attribute)
 
     def ignored(self) -> list[tuple[str, str]]:
-        """Options that have no effect and are not at their default, each with the reason; to be told when starting."""
+        """Return (name, reason) for each non-default option that has no effect, for the startup log."""
         ignored = [(o.name, o.inert) for o in OPTIONS if o.inert and self.value(o) != o.default_value]
         if self.scan_order == "key" and max(self.initial_shards, self.processes) > 1:
             ignored.append(("scan-order", "A cluster with several shards always scans by slot."))
@@ -227,27 +223,27 @@ class Settings:
         ]
 
     def overrides(self, options: Iterable[Option]) -> str:
-        """Lines that give options their present values when appended to any configuration."""
+        """Return lines that set `options` to their current values when appended to any configuration."""
         lines = []
         for option in options:
             if option.name == "save" and self.value(option):
-                lines.append('save ""')  # Lines of `save` add up.
+                lines.append('save ""')  # `save` lines accumulate.
             lines += self._lines(option)
         return "".join(f"{line}\n" for line in lines)
 
     def pairs(self, options: Iterable[Option]) -> list[tuple[bytes, bytes]]:
-        """The arguments of a CONFIG SET that gives options their present values."""
+        """Return the CONFIG SET arguments that set `options` to their current values."""
         return [(option.name.encode(), os.fsencode(option.kind.show(self.value(option)))) for option in options]
 
     def text(self) -> str:
-        """Every option that has an effect, as a configuration file says it."""
+        """Format all effective options as a configuration file."""
         shown = [option for option in OPTIONS if not option.inert and not option.hidden]
         return "".join(f"{line}\n" for option in shown for line in self._lines(option))
 
     def get(self, patterns: Iterable[bytes]) -> list[tuple[str, str]]:
-        """CONFIG GET: names (aliases too) that match a glob pattern, with their values, in order of declaration.
+        """CONFIG GET: return the names and aliases that match a pattern, with their values, in declaration order.
 
-        A whole name is told as it was asked for, in its upper and lower case.
+        An exact name is echoed in the letter case of the request.
         """
         found: dict[str, str] = {}
         for pattern in patterns:
@@ -264,16 +260,16 @@ class Settings:
         ]
 
     def on_change(self, name: str, callback: Callable[[], None]) -> None:
-        """Call `callback` after CONFIG SET has given the option another value, or has set a volatile one at all.
+        """Call `callback` after CONFIG SET changes the option, or sets a `volatile` option to any value.
 
-        It is called once, also when it looks after several of the options. It may raise OptionError when it has
-        changed nothing: then the whole CONFIG SET is undone, and callbacks that had been called before are called
-        again. One that refuses the old values as well (a file may be gone by now) says so in the log itself.
+        A callback runs once per CONFIG SET, even if registered for several options. It may raise OptionError provided
+        it has changed nothing: the whole CONFIG SET is then rolled back and earlier callbacks run again. A callback
+        that also rejects the old values (a file may be gone by now) must log that itself.
         """
         self._on_change.setdefault(BY_NAME[name].name, []).append(callback)
 
     def parse_changes(self, pairs: Sequence[tuple[bytes, bytes]], fixed: Collection[str] = ()) -> dict[Option, Any]:
-        """The values that a CONFIG SET asks for. Options named in `fixed` must keep theirs. Raises CommandError."""
+        """Parse the values of a CONFIG SET. Options named in `fixed` may not change. Raises CommandError."""
         new: dict[Option, Any] = {}
         chosen: list[tuple[str, Option, str]] = []
         for raw_name, raw_value in pairs:
@@ -297,7 +293,7 @@ class Settings:
         return new
 
     def set_many(self, pairs: Sequence[tuple[bytes, bytes]]) -> None:
-        """CONFIG SET: change all or none. Raises CommandError with Redis's text."""
+        """CONFIG SET: apply all changes atomically. Raises CommandError with Redis's text."""
         new = self.parse_changes(pairs)
         old = {option: self.value(option) for option in new}
         self._assign(new)
@@ -319,7 +315,7 @@ class Settings:
                 called.append(callback)
 
     def rewrite(self, path: str | None = None) -> None:
-        """CONFIG REWRITE: make the configuration file (or `path`) say the present values. Raises CommandError."""
+        """CONFIG REWRITE: save the current values to the configuration file or `path`. Raises CommandError."""
         path = self.config_file if path is None else path
         if not path:
             raise CommandError(_NO_FILE)
@@ -332,7 +328,7 @@ class Settings:
             raise CommandError(_NOT_WRITTEN % error) from error
 
     def rewritten(self, old: str, path: str) -> str:
-        """The text of a configuration file, changed as little as makes it say the present values. Raises UserError."""
+        """Return the configuration text `old`, minimally edited to yield the current values. Raises UserError."""
         stale = {option for option in self._differing(old, path) if option.kind.lines(self.value(option))}
         lines: list[str] = []
         for raw in split_lines(old):
@@ -405,14 +401,14 @@ class Settings:
         return [" ".join([option.name, *map(quote, words)]) for words in option.kind.lines(self.value(option))]
 
     def _differing(self, text: str, path: str) -> list[Option]:
-        """The options to which a file of this text would give another value than the present one."""
+        """Return the options whose value in `text` differs from the current one."""
         there = Settings()
         there._apply(parse_text(text, path), self.dir)
-        there.bootstrap = self.bootstrap  # It is for one start: in the file it would defeat `require-bootstrap`.
+        there.bootstrap = self.bootstrap  # Never persisted: that would defeat `require-bootstrap`.
         return [option for option in OPTIONS if there.value(option) != self.value(option)]
 
     def _replaced(self, lines: list[str], stale: set[Option]) -> set[Option]:
-        """The stale options that the new lines already tell."""
+        """Return the stale options that `lines` already set."""
         return {option for line in lines if (option := BY_NAME.get(option_of(line))) in stale and option is not None}
 
 
@@ -423,7 +419,7 @@ def _plain_word(value: object) -> str:
 
 
 def _command_line(words: Sequence[str]) -> list[Line]:
-    """The options of a command line. Raises UserError."""
+    """Parse command-line options into directives. Raises UserError."""
     groups: list[list[str]] = []
     for word in words:
         if word.startswith("--") and len(word) > 2:
@@ -442,7 +438,7 @@ def _command_line(words: Sequence[str]) -> list[Line]:
 
 
 def help_text() -> str:
-    """Every option that has an effect, for `redraft server --help`: name, default, first sentence of its help."""
+    """Format the options for `redraft server --help`: name, default and first sentence of the help text."""
     out: list[str] = []
     for section in SECTIONS:
         rows = [option for option in OPTIONS if option.section == section and not option.inert and not option.hidden]

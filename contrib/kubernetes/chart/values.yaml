@@ -1,14 +1,14 @@
 image: redraft:0.2.0
 
-# Nodes that found the cluster. It is not changed later: for more nodes raise `nodes`.
+# Number of initial members. Do not change it after installation; raise `nodes` to scale out.
 founders: 3
 nodes: 3
 
-# Shards, and how many nodes hold each if there are several.
+# Number of shards and, if there are several, replicas per shard.
 shards: 1
 replicas: 3
 
-# A Secret with the keys `password` (of clients) and `cluster-secret` (that the nodes share).
+# A Secret with the keys `password` (for clients) and `cluster-secret` (for peers).
 secret: redraft
 
 storage:
@@ -19,7 +19,7 @@ resources:
   requests: {cpu: "1", memory: 1Gi}
   limits: {memory: 2Gi}
 
-# Options of `redraft server`, as in [--maxmemory, 1gb].
+# Extra arguments for `redraft server`, for example [--maxmemory, 1gb].
 options: []
 
 # Create a ServiceMonitor for the Prometheus operator. It authenticates with the Secret's `password`.

@@ -3,7 +3,7 @@
 {{- range until (int .Values.founders) }}
 {{- $members = append $members (printf "%d=%s-%d.%s-nodes:6379" (add1 .) $name . $name) }}
 {{- end }}
-# The nodes, each by its own name.
+# Headless service: a stable DNS name for each node.
 apiVersion: v1
 kind: Service
 metadata:
@@ -11,13 +11,13 @@ metadata:
   labels: &labels {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: {{ $name }}}
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true  # they need each other to become ready
+  publishNotReadyAddresses: true  # nodes must reach each other to become ready
   selector: *labels
   ports:
     - {name: redis, port: 6379}
     - {name: http, port: 8080}
 ---
-# For clients: any node that is ready.
+# Client service: routes to any ready node.
 apiVersion: v1
 kind: Service
 metadata:
@@ -28,7 +28,7 @@ spec:
   ports:
     - {name: redis, port: 6379}
 ---
-# Never more than one node at a time is taken away on purpose.
+# Limits voluntary disruptions to one node at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -58,7 +58,7 @@ spec:
         - {port: http, protocol: TCP}
     {{- end }}
 ---
-# A node that stops asks how many there shall be.
+# Lets a stopping pod read the desired replica count, to detect a scale-down.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -86,7 +86,7 @@ metadata:
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ .Values.nodes }}
-  podManagementPolicy: Parallel  # founders wait for each other
+  podManagementPolicy: Parallel  # the initial members must start together
   selector:
     matchLabels: {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: {{ $name }}}
   template:
@@ -94,7 +94,7 @@ spec:
       labels: {app.kubernetes.io/name: redraft, app.kubernetes.io/instance: {{ $name }}}
     spec:
       serviceAccountName: {{ $name }}
-      terminationGracePeriodSeconds: 300  # a node that stops hands over what it leads, and writes its data
+      terminationGracePeriodSeconds: 300  # time to transfer leadership and flush
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -136,10 +136,10 @@ spec:
             - {name: redis, containerPort: 6379}
             - {name: http, containerPort: 8080}
           lifecycle:
-            preStop:  # a pod that `kubectl scale` takes away for good leaves the cluster
+            preStop:  # on scale-down, remove the node from the cluster
               exec:
                 command: [/bin/sh, -ec, 'REDISCLI_AUTH=$PASSWORD exec redraft leave --if-scaled-down "$CLUSTER"']
-          startupProbe:  # reading the data takes as long as it takes
+          startupProbe:  # loading a large dataset can take a long time
             httpGet: {path: /livez, port: http}
             periodSeconds: 5
             failureThreshold: 720
