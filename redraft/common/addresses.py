@@ -21,7 +21,7 @@ _CREDENTIALS = re.compile(rf"\A({_SCHEME})?.*@", re.DOTALL)
 
 @dataclass(frozen=True)
 class Endpoint:
-    """A server as a person named it."""
+    """A server address as the user entered it."""
 
     address: str
     """HOST:PORT, with an IPv6 host in brackets."""

@@ -1,8 +1,7 @@
-"""Time, handed in: what lies below the server never reads a clock of its own.
+"""The injected clock. Code below the server layer never reads the system clock directly.
 
-A `Clock` gives wall time, which is shown to people, and is this node's vote on the time of the replicated state
-(`node.replica.shard_clock`); and monotonic time, which measures all durations. The simulator hands in a virtual clock; `server.app`
-hands in `SystemClock`.
+Wall time is used for display and as this node's input to the replicated clock (`node.replica.shard_clock`). Monotonic
+time measures all durations. The simulator injects a virtual clock; `server.app` injects `SystemClock`.
 """
 
 from __future__ import annotations
@@ -12,25 +11,24 @@ from functools import partial
 from typing import Protocol
 
 _STEADY = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""Linux's CLOCK_BOOTTIME goes on while the machine sleeps, and CLOCK_MONOTONIC does not: a lease is over when a laptop
-wakes up."""
+"""Unlike CLOCK_MONOTONIC, CLOCK_BOOTTIME advances during suspend, so leases expire while the machine sleeps."""
 
 
 class Clock(Protocol):
     """Wall and monotonic time."""
 
     def now_ms(self) -> int:
-        """Milliseconds since the Unix epoch. It may jump: nothing that must be ordered relies on it."""
+        """Milliseconds since the Unix epoch. May jump, so never use it for ordering."""
 
     def now_us(self) -> int:
         """Microseconds since the Unix epoch (TIME)."""
 
     def monotonic_ns(self) -> int:
-        """Nanoseconds since some fixed instant; it never goes back."""
+        """Nanoseconds since an arbitrary fixed point. Never decreases."""
 
 
 class SystemClock:
-    """The machine's clocks."""
+    """The operating system's clocks."""
 
     def now_ms(self) -> int:
         return time.time_ns() // 1_000_000
@@ -39,4 +37,4 @@ class SystemClock:
         return time.time_ns() // 1000
 
     monotonic_ns = staticmethod(partial(time.clock_gettime_ns, _STEADY))
-    """A partial of a C function costs no Python call, which matters: each command and each step of a tick is timed."""
+    """A partial of a C function avoids a Python call, which matters because every command and tick phase is timed."""

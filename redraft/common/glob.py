@@ -1,16 +1,16 @@
-"""Redis's glob patterns: matchers, and the prefix that a pattern fixes.
+r"""Redis glob patterns: matching, and extracting the literal prefix.
 
-Redis's matcher (util.c, stringmatchlen) is byte-wise: `*` any run, `?` one byte, `[abc]`, `[^abc]`, `[a-z]` (either
-order), `\\x` the byte x. A `[` without `]` ends its class at the end; a lone `\\` at the end stands for itself.
+Matching is bytewise, as in Redis (util.c, stringmatchlen): `*` matches any sequence, `?` one byte, `[abc]`, `[^abc]`
+and `[a-z]` (in either order) a class, and `\x` the byte x. An unclosed class extends to the end of the pattern; a
+trailing backslash is literal.
 
-Theory. Stars cut a pattern into pieces of fixed length. The first piece must stand at the begin, the last at the end,
-and each of the others is matched at its first place and never again, which is enough, since the next star takes up
-whatever is left: `a*a*a*b` on a long run of `a` does not try every split (Redis: CVE-2022-36021), and nothing recurs
-(CVE-2024-31228). So a match takes at most the product of both lengths.
+Stars split a pattern into fixed-length segments. The first is anchored at the start and the last at the end. Every
+other segment takes its leftmost match without backtracking, which suffices because the next star absorbs the rest.
+Matching is therefore O(pattern length × text length), with no exponential search (CVE-2022-36021 in Redis) and no
+recursion (CVE-2024-31228).
 
-A pattern as people write it becomes one regular expression, whose pieces are atomic groups, and is kept. A very long
-one would take seconds to compile and be kept for nothing: its pieces are looked for one by one, and not before a text
-comes that is as long as all of them together.
+An ordinary pattern compiles to a cached regular expression with atomic groups. A very long one would take seconds to
+compile, so its segments are searched one at a time, and only in texts long enough to match.
 """
 
 from __future__ import annotations
@@ -20,24 +20,24 @@ from collections.abc import Callable
 from functools import cached_property, lru_cache
 
 Matcher = Callable[[bytes], object]
-"""A function that is truthy for the byte strings that its pattern matches whole."""
+"""A predicate that is truthy if the pattern matches the entire byte string."""
 
 KEPT_BYTES = 1024
-"""Patterns up to this length are compiled and kept; `KEPT` of them."""
+"""Maximum length of a pattern that is compiled and cached. The cache holds `KEPT` patterns."""
 KEPT = 512
 
 _CLASS = rb"\[\^?(?:\\.|[^\]]-.|[^\]])*+\]?"
 _TOKEN = re.compile(rb"\*+|\?|%b|\\.|[^*?\[\\]+|\\$" % _CLASS, re.DOTALL)
 _ONE_BYTE = re.compile(rb"\\.|%b" % _CLASS, re.DOTALL)
-"""What stands for one byte of a text, but takes more in a pattern."""
+"""Multi-byte tokens that match a single byte: escapes and classes."""
 _MEMBERS = re.compile(rb"\\.|.-.|[^\\\]-]+(?!-)|.", re.DOTALL)
-"""What a class lists: an escaped byte, a range, some bytes, and the bracket that ends it."""
+"""Tokens inside a class: an escape, a range, literal bytes, or the closing bracket."""
 _LITERAL = re.compile(rb"(?:[^*?\[\\]++|(?:\\.)++|\\$)*+", re.DOTALL)
 _ESCAPED = re.compile(rb"\\(.)", re.DOTALL)
 
 
 def matcher(pattern: bytes) -> Matcher:
-    """What tells whether `pattern` matches."""
+    """Return a matcher for `pattern`."""
     return _kept_matcher(pattern) if len(pattern) <= KEPT_BYTES else _Pieces(pattern)
 
 
@@ -55,19 +55,18 @@ def _kept_matcher(pattern: bytes) -> Matcher:
 
 
 def prefix(pattern: bytes) -> bytes:
-    """The literal bytes with which everything that `pattern` matches begins: a scan may start there."""
+    """Return the literal prefix shared by all matches of `pattern`. An ordered scan can start there."""
     literal = _LITERAL.match(pattern)
     assert literal is not None
     return _ESCAPED.sub(rb"\1", literal[0]) if b"\\" in literal[0] else literal[0]
 
 
 Element = bytes | frozenset[int] | None
-"""What stands in a piece: bytes as they are; any one of some bytes; None for any byte at all."""
+"""One element of a segment: a literal, a set of allowed bytes, or None for any byte."""
 
 
 def _pieces(pattern: bytes) -> list[list[Element]]:
-    """What stands between the stars; nothing between two of them is left out, but the first and the last are always
-    there."""
+    """Split a pattern at its stars. Empty segments are dropped, except for the first and the last."""
     pieces: list[list[Element]] = [[]]
     for text in _TOKEN.findall(pattern):
         first = text[:1]
@@ -84,7 +83,7 @@ def _pieces(pattern: bytes) -> list[list[Element]]:
 
 
 def _class(text: bytes) -> frozenset[int]:
-    """The bytes of a class, given with its brackets."""
+    """Return the bytes that a bracketed character class matches."""
     negated = text[1:2] == b"^"
     members: set[int] = set()
     for part in set(_MEMBERS.findall(text, 2 if negated else 1)):
@@ -111,7 +110,7 @@ def _length(piece: list[Element]) -> int:
 
 
 class _Pieces:
-    """A matcher of a long pattern, which is taken to pieces when a text comes that is long enough."""
+    """Matcher for a long pattern. Parsing is deferred until a text is long enough to match."""
 
     def __init__(self, pattern: bytes) -> None:
         self._pattern = pattern
@@ -122,7 +121,7 @@ class _Pieces:
 
     @cached_property
     def _split(self) -> list[tuple[list[Element], int]]:
-        """The pieces and their lengths."""
+        """The pattern's segments and their lengths."""
         return [(piece, _length(piece)) for piece in map(_joined, _pieces(self._pattern))]
 
     def _matches(self, text: bytes) -> bool:
@@ -143,7 +142,7 @@ class _Pieces:
 
 
 def _joined(piece: list[Element]) -> list[Element]:
-    """A piece whose neighbouring literals are one."""
+    """Merge the adjacent literals of a segment."""
     joined: list[Element] = []
     literal: list[bytes] = []
     for element in [*piece, None]:
@@ -172,7 +171,7 @@ def _stands_at(piece: list[Element], text: bytes, position: int) -> bool:
 
 
 def _find(piece: list[Element], text: bytes, position: int, last: int) -> int:
-    """The first place from `position` to `last` at which a piece stands; -1 if there is none."""
+    """Return the first offset from `position` to `last` at which a segment matches, or -1."""
     head = piece[0]
     while position <= last:
         if isinstance(head, bytes):

@@ -1,4 +1,4 @@
-"""64-bit integers as Redis reads them: in their one canonical decimal form."""
+"""Parses 64-bit integers as Redis does, accepting only the canonical decimal form."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ _INTEGER = re.compile(rb"(?:0|-?[1-9][0-9]{0,18})\Z")
 
 
 def parse_int64(data: bytes | bytearray) -> int | None:
-    """The signed 64-bit integer that `data` is the one canonical decimal form of, or None (util.c, string2ll:
-    no sign `+`, no leading zero, no space)."""
+    """Parse a signed 64-bit integer, or return None. Like string2ll in Redis's util.c, this rejects `+`, leading zeros
+    and spaces."""
     if data.isdigit() and len(data) <= 18 and (data[0] != 48 or len(data) == 1):  # '0'
         return int(data)
     if not _INTEGER.match(data):

@@ -1,4 +1,4 @@
-"""A metric as Prometheus means it: what it is called, and its samples at one moment."""
+"""Data types for Prometheus metrics and their samples."""
 
 from __future__ import annotations
 
@@ -12,23 +12,23 @@ class Metric(NamedTuple):
     """The declaration of a metric."""
 
     name: str
-    """With its unit, and `_total` where it is a counter."""
+    """The metric name, including its unit and, for a counter, the suffix `_total`."""
     kind: str
     help: str
     labels: tuple[str, ...] = ()
 
 
 class Histogram(NamedTuple):
-    """How long things took."""
+    """A distribution of durations."""
 
     buckets: Sequence[tuple[float, int]]
-    """Seconds, and how many took no longer, in ascending order."""
+    """(upper bound in seconds, cumulative count), in ascending order."""
     calls: int
     total_seconds: float
 
 
 Samples = Sequence[tuple[tuple[str, ...], float | Histogram]]
-"""The values of the labels, and the value."""
+"""Pairs of label values and sample value."""
 
 
 class Family(NamedTuple):
@@ -39,18 +39,18 @@ class Family(NamedTuple):
 
 
 def histogram(by_bits: Sequence[int], bits: range, unit_seconds: float, total_seconds: float) -> Histogram:
-    """A histogram of counts by powers of two: `by_bits[b]` is of times shorter than 2**b units, and not shorter than
-    half of that. It has a bucket for each of the chosen `bits`."""
+    """Build a histogram from power-of-two counts, with one bucket per exponent in `bits`. `by_bits[b]` counts durations
+    in [2**(b-1), 2**b) units."""
     buckets = [(2**each * unit_seconds, sum(by_bits[: each + 1])) for each in bits]
     return Histogram(buckets, sum(by_bits), total_seconds)
 
 
 class Series(NamedTuple):
-    """A figure as it was from time to time, for a plot."""
+    """A time series for plotting."""
 
     title: str
     unit: str
-    """`s`, `B` (bytes) or nothing."""
+    """`s` (seconds), `B` (bytes), or empty for a plain number."""
     values: Sequence[float]
-    """The newest is the last one."""
+    """Samples, oldest first."""
     interval_seconds: int

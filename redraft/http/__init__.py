@@ -1,5 +1,5 @@
-"""What a node offers by HTTP: an ASGI application over a narrow view of the node (`view.NodeView`).
+"""The HTTP API and web UI: an ASGI application that reaches the node only through `view.NodeView`.
 
-Here live the routes, who may call them, and how things look in HTTP. Sockets, time and tasks are the server's, which
-runs the application and implements that view (`server/web/listener.py`). Only a node with an http-port loads this folder.
+This package has the routes, access control and rendering. Sockets, timers and tasks belong to `server/web`, which runs
+the application and implements the view. The package is imported only if http-port is set.
 """

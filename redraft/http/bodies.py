@@ -1,5 +1,5 @@
-"""Bodies of requests: bounded, and read to their end before there is an answer, since a client that is still sending
-would not see it."""
+"""Request body limits. Bodies are drained before responding, since a client that is still sending would miss the
+response."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ DRAINED_BYTES = 64 << 20
 
 
 async def read_body(request: Request, most_bytes: int) -> bytes:
-    """The whole body. Raises Problem where it is too large."""
+    """Read the entire request body. Raises Problem if it exceeds the limit."""
     pieces, size = [], _length(request.headers)
     if size <= most_bytes:
         size = 0
@@ -24,7 +24,7 @@ async def read_body(request: Request, most_bytes: int) -> bytes:
                 break
             pieces.append(piece)
     if size > most_bytes:
-        raise Problem(413, f"by HTTP a body may have {most_bytes} bytes; the Redis port takes more")
+        raise Problem(413, f"the request body exceeds {most_bytes} bytes; use the Redis port for larger values")
     return b"".join(pieces)
 
 
@@ -35,7 +35,7 @@ class WholeRequests:
         self._inner = inner
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """An ASGI request."""
+        """Handle an ASGI request, draining its body before the response starts."""
         left = DRAINED_BYTES if _length(Headers(scope=scope)) <= DRAINED_BYTES else 0
         is_taken = False  # True while a streaming response awaits `receive` to notice a disconnect
 

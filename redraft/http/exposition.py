@@ -1,7 +1,7 @@
-"""`/metrics`: Prometheus's text format 0.0.4, and OpenMetrics 1.0 for those who accept it.
+"""`/metrics` in Prometheus text format 0.0.4, or OpenMetrics 1.0 if the client accepts it.
 
-prometheus_client writes both as well, and takes 100 ms for a thousand shards, in which the node would stand still; this
-takes some 10 ms, in pieces. The tests read what it writes by that library's parsers.
+prometheus_client would block the node for 100 ms with a thousand shards; this formatter takes about 10 ms and yields in
+between. The tests validate its output with that library's parsers.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _ESCAPES = str.maketrans({"\\": r"\\", "\n": r"\n", '"': r"\""})
 
 
 class Metrics:
-    """The metrics of one node."""
+    """The request handler for `/metrics`."""
 
     def __init__(self, node: NodeView) -> None:
         self._node = node
@@ -50,7 +50,7 @@ class Labels(dict[tuple[str, ...], str]):
 
 
 def shown(family: Family, texts: Labels, *, open_metrics: bool) -> str:
-    """A metric and its samples, as either format has them."""
+    """Format a metric family as Prometheus text or OpenMetrics."""
     name, kind, text, labels = family.metric
     title = name.removesuffix("_total") if open_metrics and kind == COUNTER else name
     lines = [f"# HELP {title} {text.translate(_ESCAPES) if open_metrics else text}\n# TYPE {title} {kind}\n"]

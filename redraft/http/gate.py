@@ -1,12 +1,11 @@
-"""Access control: the rules of the Redis port, and two more against attacks through browsers.
+"""HTTP access control: the rules of the Redis port, plus defenses against browser-based attacks.
 
-* Without a password protected mode keeps out clients on other machines, and else the password is asked for: by basic
-  authentication (user `default`) or as a bearer token.
-* A web page that somebody opens may send requests to whatever the browser reaches. So a request that changes something
-  must not come from the page of another site (`Origin`); and in protected mode a name in `Host` must be `localhost`,
-  since a stranger's name may be made to lead here (DNS rebinding).
+* Without a password, protected mode rejects remote clients. With one, requests need basic authentication (user
+  `default`) or a bearer token.
+* CSRF: a state-changing request is rejected if its `Origin` is another site.
+* DNS rebinding: in protected mode, `Host` must be `localhost` or an IP address.
 
-`/livez` and `/readyz` need no password: a load balancer has none.
+`/livez` and `/readyz` need no password, so that load balancers can probe them.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ class Gate:
         self._node = node
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """An ASGI request."""
+        """Reject an ASGI request or pass it to the application."""
         try:
             self._check(scope)
         except Problem as problem:
@@ -49,27 +48,31 @@ class Gate:
         """Raise Problem if the client may not make this request."""
         node, headers = self._node, Headers(scope=scope)
         if scope["type"] != "http":
-            raise Problem(400, "this port speaks HTTP only")
+            raise Problem(400, "this port accepts only HTTP requests")
         host, port = scope["client"] or ("", 0)
         if node.is_protected_from(host):
             raise Problem(
                 403,
-                "protected mode: while the node has no password (requirepass), only clients on its own machine are let "
-                "in; set one, or set protected-mode to no",
+                "protected mode: only local clients are accepted while no password is set; set requirepass, or set "
+                "protected-mode to no",
             )
         origin = headers.get("origin")
         is_foreign = origin is not None and origin.partition("://")[2] != headers.get("host")
         if is_foreign and scope["method"] not in CHANGES_NOTHING:
-            raise Problem(403, "a page of another site may change nothing here")
+            raise Problem(403, "cross-origin requests may not modify data")
         if node.is_protected() and not _is_own_name(headers.get("host", "localhost")):
-            raise Problem(403, "in protected mode this node is asked by its address or as localhost only")
+            raise Problem(403, "protected mode: the Host header must be localhost or an IP address")
         if scope["path"] not in OPEN and not node.lets_in(*credentials(headers.get("authorization")), f"{host}:{port}"):
-            raise Problem(401, "the node's password is needed: user default, or as a bearer token", headers=CHALLENGE)
+            raise Problem(
+                401,
+                "authentication required: send the password with basic auth (user default) or as a bearer token",
+                headers=CHALLENGE,
+            )
 
 
 def credentials(header: str | None) -> tuple[bytes, bytes]:
-    """User and password of an Authorization header; the default user and no password without a header; both empty if
-    the header cannot be read."""
+    """Parse an Authorization header into user and password. A missing header means the default user without a password;
+    a malformed one yields two empty strings."""
     if header is None:
         return USER, b""
     scheme, _, word = header.strip().partition(" ")
@@ -84,7 +87,7 @@ def credentials(header: str | None) -> tuple[bytes, bytes]:
 
 
 def _is_own_name(host: str) -> bool:
-    """Whether a Host header is `localhost` or an IP address, and so no name that a stranger could own."""
+    """Whether a Host header is `localhost` or an IP address, neither of which DNS rebinding can produce."""
     try:
         name = urlsplit(f"//{host}").hostname or ""
         return name == "localhost" or bool(ipaddress.ip_address(name))

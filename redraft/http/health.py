@@ -1,4 +1,4 @@
-"""How the node is: `/livez` and `/readyz` for load balancers and Kubernetes, `/version` and `/status` for people."""
+"""The health probes `/livez` and `/readyz`, and the endpoints `/version` and `/status`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _TELLING = (b"STATUS", b"VIEW", b"SHARDS")
 
 
 class Health:
-    """The answers of one node."""
+    """Request handlers for health and status."""
 
     def __init__(self, node: NodeView) -> None:
         self._node = node
@@ -27,22 +27,21 @@ class Health:
         return PlainTextResponse("ok\n")
 
     async def readyz(self, request: Request) -> Response:
-        """Whether clients should come to this node now; if not, why."""
+        """Return 200 if the node is ready for clients, or 503 with the reason."""
         if reason := self._node.why_not_ready():
             raise Problem(503, reason)
         return PlainTextResponse("ok\n")
 
     async def version(self, request: Request) -> Response:
-        """Which redraft this is."""
+        """Return the redraft and Python versions."""
         return JSONResponse({"version": __version__, "python": platform.python_version()})
 
     async def status(self, request: Request) -> Response:
-        """The node, the members of its cluster and its shards, as REDRAFT STATUS, MEMBERS and SHARDS tell them. While
-        nobody leads, the members are as this node knows them."""
+        """Return REDRAFT STATUS, MEMBERS and SHARDS as JSON. Without a leader, members come from the local view."""
         reason = self._node.why_not_ready()
         own, view, shards = map(checked, await self._node.ask(*((b"REDRAFT", each) for each in _TELLING)))
         members = None if reason else await ask(self._node, b"REDRAFT", b"MEMBERS")
-        if members is None or isinstance(members, ErrorReply):  # the leader may have gone just now
+        if members is None or isinstance(members, ErrorReply):  # the leader may have just failed
             members = view
         found = {"ready": not reason, "reason": reason or None, "node": own, "members": members, "shards": shards}
         return JSONResponse(as_text(found))

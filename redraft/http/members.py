@@ -1,7 +1,7 @@
-"""`/members`: listing, adding and removing the nodes of the cluster.
+"""`/members`: list, add and remove cluster members.
 
-A node comes to a cluster by itself, since it must show that it knows the secret: by `--join`, or when it waits
-(`--await-cluster`) and is told here where to ask.
+A new node always initiates its own join, because it must prove that it knows the cluster secret. It gets a member's
+address from `--join` or, if started with `--await-cluster`, from an invitation sent here.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _decode = msgspec.json.Decoder(Newcomer).decode
 
 
 class Members:
-    """The cluster, as one node is asked for it."""
+    """Request handlers for `/members`."""
 
     def __init__(self, node: NodeView) -> None:
         self._node = node
@@ -40,25 +40,24 @@ class Members:
         return await (self.add(request) if request.method == "POST" else self.list(request))
 
     async def list(self, request: Request) -> Response:
-        """All members, as the leader knows them."""
+        """Return the leader's view of the members."""
         return JSONResponse(as_text(checked(await ask(self._node, b"REDRAFT", b"MEMBERS"))))
 
     async def add(self, request: Request) -> Response:
-        """Have a node join that waits for a cluster. It joins by itself after the answer, and then appears among the
-        members."""
+        """Invite a node started with `--await-cluster`. It joins asynchronously."""
         try:
             address = _decode(await read_body(request, MOST_ADDRESS_BYTES)).address
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
-            raise Problem(400, f"the body names no address: {error}") from error
+            raise Problem(400, f"expected a JSON body with an address: {error}") from error
         if reason := await self._node.invite(address):
             raise Problem(409, reason)
         return Response(status_code=202)
 
     async def remove(self, request: Request) -> Response:
-        """Take a node out of the cluster, whether it is there or not. It is done when this is answered."""
+        """Remove a member, reachable or not. Responds once the removal is complete."""
         number = request.path_params["node"]
         if not re.fullmatch("[1-9][0-9]{0,17}", number):
-            raise Problem(404, "a node has a number")
+            raise Problem(404, "the node ID must be a positive integer")
         reply = await ask(self._node, b"REDRAFT", b"REMOVE", number.encode())
         if isinstance(reply, ErrorReply) and str(reply).startswith("ERR "):
             raise Problem(409, str(reply)[4:], "ERR")

@@ -1,5 +1,5 @@
-"""`/openapi.json`: what can be asked, for programs. A test compares it with the routes, and
-`tools/openapi` the answers with it."""
+"""`/openapi.json`: the API description. A test checks it against the routes, and `tools/openapi` checks responses
+against it."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def _answer(text: str, content: Json | None = None, headers: Json | None = None,
 def _operation(
     summary: str, answers: Json, parameters: list[Json] | None = None, body: Json | None = None, *, empty: bool = False
 ) -> Json:
-    """`empty`: whether there may be no body."""
+    """Build an OpenAPI operation. `empty` makes the request body optional."""
     found: Json = {"summary": summary, "responses": {**answers, "default": {"$ref": "#/components/responses/problem"}}}
     if parameters:
         found["parameters"] = parameters
@@ -47,29 +47,35 @@ def _header(name: str, text: str) -> Json:
 
 _KEY: Json = {
     "name": "key", "in": "path", "required": True, "schema": {"type": "string"},
-    "description": "Any bytes, percent-encoded where need be.",
+    "description": "The key, percent-encoded. It may contain any bytes.",
 }  # fmt: skip
-_IF_MATCH = _header("If-Match", "Only if the key has a value of this ETag; * is any.")
+_IF_MATCH = _header("If-Match", "Proceed only if the value has this ETag; * matches any value.")
 _OF_THE_KEY: Json = {
     f"{method} the key": {
         "operationRef": f"#/paths/~1kv~1{{key}}/{method}", "parameters": {"key": "$request.path.key"},
     }
     for method in ("get", "put", "delete")
 }  # fmt: skip
-"""What can be asked of a key that was written: for tests that go on from one answer to the next request."""
+"""OpenAPI links to the operations on a written key, for stateful API tests."""
 _REDIRECT = _query(
-    "redirect", "1: if another node leads the key's shard, say where.", type="integer", minimum=0, maximum=1
+    "redirect",
+    "1: redirect to the leader of the key's shard, if it is another node.",
+    type="integer",
+    minimum=0,
+    maximum=1,
 )
-_ELSEWHERE: Json = {"307": _answer("Ask there.", headers={"Location": {"schema": {"type": "string"}}})}
+_ELSEWHERE: Json = {
+    "307": _answer("Redirect to the shard leader.", headers={"Location": {"schema": {"type": "string"}}})
+}
 _UNMET: Json = {"412": {"$ref": "#/components/responses/problem"}}
 _WRITE: Json = {
     "type": "object",
     "required": ["key"],
     "additionalProperties": False,
     "properties": {
-        "key": {"type": "string", "description": "Percent-encoded, as in a path."},
-        "value": {"type": "string", "description": "A text to set the key to."},
-        "base64": {"type": "string", "format": "byte", "description": "Any bytes to set it to."},
+        "key": {"type": "string", "description": "The key, percent-encoded."},
+        "value": {"type": "string", "description": "The value, as text."},
+        "base64": {"type": "string", "format": "byte", "description": "The value, base64-encoded."},
         "delete": {"const": True, "description": "Delete the key."},
         "ttl": {"type": "number", "minimum": 0.001, "maximum": MOST_SECONDS, "description": "Seconds."},
     },
@@ -85,31 +91,34 @@ _GET_KEY = _operation(
             _BYTES,
             {
                 **_ETAG,
-                "Redraft-TTL": {"description": "Seconds to live.", "schema": {"type": "number"}},
+                "Redraft-TTL": {"description": "Remaining TTL in seconds.", "schema": {"type": "number"}},
             },
         ),
-        "304": _answer("The value is the one that the client has."),
+        "304": _answer("Not modified."),
         **_ELSEWHERE,
     },
     [
-        _query("stale", "1: take what this node has, which may be old.", type="integer", minimum=0, maximum=1),
-        _header("If-None-Match", "ETag of the value that the client has."),
+        _query("stale", "1: allow a stale read from the local replica.", type="integer", minimum=0, maximum=1),
+        _header("If-None-Match", "ETag of the client's cached value."),
         _REDIRECT,
     ],
 )
 _DELETE_KEY = _operation(
-    "Delete a key", {"204": _answer("It is gone."), **_ELSEWHERE, **_UNMET}, [_IF_MATCH, _REDIRECT]
+    "Delete a key", {"204": _answer("The key was deleted."), **_ELSEWHERE, **_UNMET}, [_IF_MATCH, _REDIRECT]
 )
 
 PATHS: Json = {
-    "/livez": {"get": _operation("Whether the node answers at all", {"200": _answer("It does.", _TEXT)})},
-    "/readyz": {"get": _operation("Whether clients should come to this node", {"200": _answer("They should.", _TEXT)})},
-    "/version": {"get": _operation("What runs here", {"200": _answer("The versions.", _OBJECT)})},
-    "/status": {"get": _operation("The node, the members and the shards", {"200": _answer("How they are.", _OBJECT)})},
+    "/livez": {"get": _operation("Liveness probe", {"200": _answer("The node is running.", _TEXT)})},
+    "/readyz": {"get": _operation("Readiness probe", {"200": _answer(
+        "The node is ready for clients.", _TEXT)})},
+    "/version": {"get": _operation(
+        "Get version information", {"200": _answer("redraft and Python versions.", _OBJECT)})},
+    "/status": {"get": _operation("Get node, member and shard status", {"200": _answer(
+        "The current status.", _OBJECT)})},
     "/metrics": {"get": _operation("Metrics for Prometheus", {"200": _answer("See docs/metrics.md.", {
         **_TEXT, "application/openmetrics-text": {"schema": {"type": "string"}},
     })})},
-    "/openapi.json": {"get": _operation("This description", {"200": _answer("OpenAPI 3.1.", _OBJECT)})},
+    "/openapi.json": {"get": _operation("Get this API description", {"200": _answer("OpenAPI 3.1.", _OBJECT)})},
     "/kv": {"get": _operation(
         "List keys page by page, in no particular order",
         {"200": _answer("A page.", {"application/json": {"schema": {
@@ -117,19 +126,19 @@ PATHS: Json = {
             "required": ["keys", "next"],
             "properties": {
                 "keys": {"type": "array", "items": {"type": "string"}, "description": "Percent-encoded."},
-                "next": {"type": ["integer", "null"], "description": "Where the next page starts; null at the end."},
+                "next": {"type": ["integer", "null"], "description": "Cursor of the next page; null at the end."},
             },
         }}})},
         [
-            _query("prefix", "How the keys begin, percent-encoded.", type="string"),
-            _query("limit", "The most keys of a page.", type="integer", minimum=1, maximum=MOST_LISTED,
+            _query("prefix", "Key prefix, percent-encoded.", type="string"),
+            _query("limit", "Maximum keys per page.", type="integer", minimum=1, maximum=MOST_LISTED,
                    default=KEYS_LISTED),
-            _query("start", "What the page before has called next.", type="integer", minimum=0, maximum=PLACES - 1),
+            _query("start", "The previous page's next cursor.", type="integer", minimum=0, maximum=PLACES - 1),
         ],
     )},
     "/kv/batch": {"get": _GET_KEY, "delete": _DELETE_KEY, "put": _operation(
-        "Several writes, in order, that are no transaction",
-        {"200": _answer("How many were done, and which were not.", _OBJECT)},
+        "Execute several writes in order, not atomically",
+        {"200": _answer("The number of successful writes, and the failures.", _OBJECT)},
         body={"application/json": {"schema": {"type": "array", "maxItems": MOST_WRITES, "items": _WRITE}}},
     )},
     "/kv/{key}": {
@@ -139,13 +148,13 @@ PATHS: Json = {
         "put": _operation(
             "Set a string",
             {
-                "201": _answer("The key is new (nx).", headers=_ETAG, links=_OF_THE_KEY),
-                "204": _answer("It is done.", headers=_ETAG, links=_OF_THE_KEY),
+                "201": _answer("The key was created (nx).", headers=_ETAG, links=_OF_THE_KEY),
+                "204": _answer("The value was set.", headers=_ETAG, links=_OF_THE_KEY),
                 **_ELSEWHERE,
                 **_UNMET,
             },
             [
-                _query("ttl", "Seconds to live; without it the key stays.", type="number", minimum=0.001,
+                _query("ttl", "TTL in seconds; by default the key does not expire.", type="number", minimum=0.001,
                        maximum=MOST_SECONDS),
                 _query("nx", "1: only if the key is absent.", type="integer", minimum=0, maximum=1),
                 _IF_MATCH,
@@ -156,20 +165,20 @@ PATHS: Json = {
         ),
     },
     "/members": {"post": _operation(
-        "Have a node join that waits (await-cluster)", {"202": _answer("It joins by itself.")},
+        "Invite a node started with await-cluster", {"202": _answer("The node joins asynchronously.")},
         body={"application/json": {"schema": {
             "type": "object", "required": ["address"], "additionalProperties": False,
             "properties": {"address": {"type": "string", "description": "HOST:PORT of its Redis port."}},
         }}},
     ), "get": _operation(
-        "The members of the cluster",
-        {"200": _answer("As the leader knows them.", {
+        "List cluster members",
+        {"200": _answer("The leader's view of the members.", {
             "application/json": {"schema": {"type": "array", "items": {"type": "object"}}},
         })},
     )},
     "/members/{node}": {"delete": _operation(
-        "Take a node out of the cluster",
-        {"204": _answer("It is of the cluster no more.")},
+        "Remove a cluster member",
+        {"204": _answer("The node was removed.")},
         [{"name": "node", "in": "path", "required": True, "schema": {"type": "integer", "minimum": 1}}],
     )},
 }  # fmt: skip
@@ -186,7 +195,7 @@ DOCUMENT: Json = {
         },
         "responses": {
             "problem": {
-                "description": "Why not, in a sentence.",
+                "description": "Error details (RFC 9457).",
                 "content": {
                     "application/problem+json": {
                         "schema": {
@@ -197,7 +206,7 @@ DOCUMENT: Json = {
                                 "title": {"type": "string"},
                                 "status": {"type": "integer"},
                                 "detail": {"type": "string"},
-                                "code": {"type": "string", "description": "The first word of the node's error."},
+                                "code": {"type": "string", "description": "The Redis error prefix."},
                             },
                         }
                     }

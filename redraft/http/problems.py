@@ -1,6 +1,6 @@
-"""Errors as clients of HTTP see them: `application/problem+json` (RFC 9457).
+"""HTTP error responses in `application/problem+json` format (RFC 9457).
 
-The node's own errors are replies of commands. Their first word says what kind they are, and so which status they get.
+A command's error reply is mapped to an HTTP status by its prefix.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from redraft.http.view import UnavailableError
 from redraft.resp.client import ErrorReply
 
 RETRY_SECONDS = 1
-"""After what time a client should try again that was told 503."""
+"""The Retry-After value of 503 responses."""
 
 STATUS_OF = {
     "WRONGTYPE": 409,
@@ -31,22 +31,22 @@ STATUS_OF = {
     "UNKNOWN": 504,
     "OOM": 507,
 }
-"""The HTTP status by the first word of an error; 400 for all others. UNKNOWN: a write may have been applied or not."""
+"""HTTP status by error prefix; 400 for all others. UNKNOWN means that a write may or may not have been applied."""
 
 
 class Problem(Exception):
-    """Ends a request with a status and a sentence."""
+    """Aborts a request with an HTTP status and a message."""
 
     def __init__(self, status: int, detail: str, code: str = "", headers: Mapping[str, str] | None = None) -> None:
         super().__init__(detail)
         self.status = status
         self.detail = detail
         self.code = code
-        """The first word of the node's error, where it is one."""
+        """The Redis error prefix, if the problem came from an error reply."""
         self.headers = dict(headers or {})
 
     def response(self) -> Response:
-        """What the client gets."""
+        """Build the HTTP response."""
         phrase = HTTPStatus(self.status).phrase
         body: dict[str, Any] = {"type": "about:blank", "title": phrase, "status": self.status, "detail": self.detail}
         if self.code:
@@ -56,7 +56,7 @@ class Problem(Exception):
 
 
 def checked(reply: Any) -> Any:
-    """A reply that is no error. Raises Problem."""
+    """Return the reply, or raise Problem if it is an error."""
     if isinstance(reply, ErrorReply):
         code, _, rest = str(reply).partition(" ")
         raise Problem(STATUS_OF.get(code, 400), rest or code, code)
@@ -73,18 +73,18 @@ async def _on_unavailable(request: Request, error: Exception) -> Response:
 
 
 async def _on_http_exception(request: Request, error: Exception) -> Response:
-    """Starlette's own: no such path, or no such method there."""
+    """Convert Starlette's routing errors (404 and 405)."""
     assert isinstance(error, HTTPException)
-    text = {404: "there is nothing at this path", 405: "this path does not know the method"}
+    text = {404: "no such path", 405: "method not allowed for this path"}
     return Problem(error.status_code, text.get(error.status_code, error.detail), headers=error.headers).response()
 
 
 async def _on_fault(request: Request, error: Exception) -> Response:
-    return Problem(500, "the node's HTTP side failed; its log says more").response()
+    return Problem(500, "internal error; see the node's log").response()
 
 
 async def _on_disconnect(request: Request, error: Exception) -> Response:
-    return Response(status_code=400)  # nobody reads it
+    return Response(status_code=400)  # never delivered: the client has disconnected
 
 
 HANDLERS: Mapping[Any, Any] = {
@@ -94,4 +94,4 @@ HANDLERS: Mapping[Any, Any] = {
     HTTPException: _on_http_exception,
     Exception: _on_fault,
 }
-"""For Starlette: what becomes of each kind of exception."""
+"""Starlette exception handlers, by exception type."""

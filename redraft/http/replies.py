@@ -1,4 +1,4 @@
-"""Replies as redis-cli shows them, and a person's line as the words of a command."""
+"""Parses console input and formats replies in the style of redis-cli."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _ESCAPE = re.compile(rb"\\x([0-9a-fA-F]{2})")
 
 
 def words_of(line: str) -> Words:
-    r"""A line's words, which may stand in quotes, and have any byte as `\x00`. Raises ValueError.
+    r"""Split a line into arguments, honoring quotes and hex escapes such as `\x00`. Raises ValueError.
 
     >>> words_of(r"SET key 'two words' '\x00'")
     (b'SET', b'key', b'two words', b'\x00')
@@ -23,7 +23,7 @@ def words_of(line: str) -> Words:
 
 
 def shown(reply: Any, indent: str = "") -> str:
-    """A reply in lines.
+    """Format a reply for display.
 
     >>> print(shown([b"a", None, {b"b": 1}]))
     1) "a"

@@ -1,4 +1,4 @@
-"""All that the HTTP side asks of its node."""
+"""The interface between the HTTP application and its node."""
 
 from __future__ import annotations
 
@@ -8,70 +8,68 @@ from typing import Any, Protocol
 from redraft.common.metric import Family, Series
 
 Words = tuple[bytes, ...]
-"""A command as a client sends it."""
+"""A command name and its arguments."""
 
 
 class UnavailableError(Exception):
-    """The node does not answer commands now; the text says why."""
+    """The node cannot execute commands at the moment. The message gives the reason."""
 
 
 class NodeView(Protocol):
-    """A node as HTTP sees it."""
+    """The node operations available to HTTP handlers."""
 
     @property
     def most_body_bytes(self) -> int:
-        """How many bytes a body may have, of a request or of an answer."""
+        """Maximum size of a request or response body."""
 
     def is_protected(self) -> bool:
-        """Whether it is in protected mode, and has no password."""
+        """Whether protected mode is enabled and no password is set."""
 
     def is_protected_from(self, host: str) -> bool:
-        """Whether protected mode keeps out clients from this address."""
+        """Whether protected mode rejects clients from this address."""
 
     def lets_in(self, user: bytes, password: bytes, client: str) -> bool:
-        """Whether these are the credentials of a user. `client` is told to the operator where they are not."""
+        """Check a user's credentials. A failure is recorded with the address `client`."""
 
     def why_not_ready(self) -> str:
-        """A sentence if clients should go to another node for now; else empty."""
+        """Return why the node is not ready for clients, or an empty string if it is."""
 
     def troubles(self) -> Sequence[str]:
-        """What an operator should look at, in sentences."""
+        """Return health warnings for the operator."""
 
     def recent_clients(self, most: int) -> Sequence[int]:
-        """The ids of some clients: those that were heard last."""
+        """Return the IDs of the most recently active clients."""
 
     def history(self) -> Sequence[Series]:
-        """The last hour of the node."""
+        """Return the node's time series for the last hour."""
 
     def scrape(self) -> Iterator[Family | None]:
-        """All metrics; None where something else should have its turn."""
+        """Yield all metric families. None marks a point at which to yield to the event loop."""
 
     def leading_host(self, key: bytes) -> str:
-        """The host of another machine, where the node is that leads a key's shard; empty if there is none, or it is not
-        known."""
+        """Return the host of the leader of a key's shard, or an empty string if it is local, absent or unknown."""
 
     async def ask(self, *commands: Words) -> list[Any]:
-        """Send commands in a row, as one client that speaks RESP3, in the first database; their replies, errors being
-        `ErrorReply` values. Nothing of the client stays behind, such as a watched key. Raises UnavailableError."""
+        """Pipeline commands over RESP3 in database 0 and return the replies, with errors as `ErrorReply` values. The
+        commands must leave no connection state, such as a watched key. Raises UnavailableError."""
 
     async def ask_alone(self, *commands: Words) -> list[Any]:
-        """As `ask`, for arbitrary commands, which may change their connection's state: that is not used again."""
+        """Like `ask`, but discards the connection afterwards, so the commands may change its state."""
 
     async def invite(self, address: str) -> str:
-        """Have a node join that waits for a cluster; return why it does not, or an empty string."""
+        """Invite a node started with `--await-cluster`. Returns an error message, or an empty string on success."""
 
     async def give_way(self, seconds: float = 0) -> None:
-        """Let the node's clients have their turn; to be called every few milliseconds by what takes longer. Or wait for
-        some seconds."""
+        """Yield to the event loop, sleeping for `seconds`. Long handlers must call this every few milliseconds."""
 
 
 async def ask(node: NodeView, *words: bytes) -> Any:
-    """One command."""
+    """Execute one command and return its reply."""
     return (await node.ask(words))[0]
 
 
 def as_text(value: Any) -> Any:
-    """A reply with text in place of its bytes, as JSON wants it."""
+    """Recursively decode the byte strings in a reply, for JSON or HTML."""
     if isinstance(value, bytes):
         return value.decode("utf-8", "backslashreplace")
     if isinstance(value, dict):

@@ -1,10 +1,8 @@
-"""Redis's own form of a value, the one of DUMP, RESTORE and its RDB files: what moves data between the two servers.
+"""Redis's RDB serialization format, used by DUMP, RESTORE, import and export.
 
-Here live the encodings of Redis 7.0 (RDB version 10) and of its elder kin: listpacks, intsets, ziplists, zipmaps, LZF.
-They are read into the plain contents of `rdb.contents` and written from them. Whole files are read here too
-(`file.py`), up to version 14, large values part by part. Here may not live: the value classes, commands, the opening of
-files.
+The encodings of Redis 7.0 (RDB version 10) and earlier (listpack, intset, ziplist, zipmap, LZF) are converted to and
+from the plain types in `rdb.contents`. `file.py` reads whole files up to version 14, streaming large values. This
+package does not depend on value classes or commands, and opens no files.
 
-Nothing that is read is trusted: a payload is a client's, and whatever is wrong with it is a `PayloadError`, found in
-time and memory that are linear in what it unpacks to.
+All input is untrusted. Malformed data raises `PayloadError`, using time and memory linear in its decompressed size.
 """

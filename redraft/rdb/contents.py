@@ -1,9 +1,9 @@
-"""Contents: what a payload says, whatever encoding it says it in.
+"""Decoded RDB values, independent of their encoding.
 
-`compact` asks for the small encoding of a collection (listpack, intset) when it is written; readers leave it False,
-since the code that takes the contents decides by its own thresholds.
+`compact` selects the compact encoding (listpack, intset) when writing. Readers leave it False, because the consumer
+applies its own thresholds.
 
-An entry's id in a stream is one integer, milliseconds << 64 | sequence.
+A stream entry ID is one integer: milliseconds << 64 | sequence.
 """
 
 from __future__ import annotations
@@ -14,21 +14,21 @@ from typing import TypeAlias
 
 @dataclass(frozen=True, slots=True)
 class StringContent:
-    """A string."""
+    """A decoded string value."""
 
     data: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class ListContent:
-    """A list's elements; there is at least one, as in every collection but a stream."""
+    """A decoded list. Like every collection except a stream, it is never empty."""
 
     elements: list[bytes]
 
 
 @dataclass(frozen=True, slots=True)
 class SetContent:
-    """Distinct members; `compact` only if all of them are 64-bit integers."""
+    """A decoded set. `compact` requires all members to be 64-bit integers."""
 
     members: list[bytes]
     compact: bool = False
@@ -36,7 +36,7 @@ class SetContent:
 
 @dataclass(frozen=True, slots=True)
 class HashContent:
-    """Distinct fields, and the value of each."""
+    """A decoded hash, as parallel lists of unique fields and their values."""
 
     fields: list[bytes]
     values: list[bytes]
@@ -45,7 +45,7 @@ class HashContent:
 
 @dataclass(frozen=True, slots=True)
 class SortedSetContent:
-    """Pairs of a score, which is a number, and a distinct member; in order."""
+    """A decoded sorted set: sorted (score, member) pairs, with unique members and no NaN."""
 
     pairs: list[tuple[float, bytes]]
     compact: bool = False
@@ -53,20 +53,20 @@ class SortedSetContent:
 
 @dataclass(frozen=True, slots=True)
 class StreamNode:
-    """A run of entries of a stream."""
+    """Consecutive stream entries stored in one listpack."""
 
     first: int
-    """The id that the node began with, also when that entry is gone."""
+    """The ID of the node's first entry, even if that entry was deleted."""
     last: int
-    """The highest id that was ever in it."""
+    """The highest ID ever stored in the node."""
     deleted: int
-    """Entries that were deleted one by one."""
+    """The number of entries marked as deleted."""
     names: tuple[bytes, ...]
-    """The fields of the entry that the node began with."""
+    """The field names of the node's first entry."""
     entries: list[tuple[int, tuple[bytes, ...]]]
-    """The entries that are not deleted, at least one, with ascending ids: field, value, field, value …"""
+    """Live entries in ID order, at least one: (ID, alternating fields and values)."""
     size_bytes: int = field(default=0, compare=False)
-    """What the node took in the payload; of no meaning to the writer."""
+    """The node's encoded size. Ignored when writing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +74,7 @@ class StreamPending:
     """An entry that was delivered to a consumer and not yet acknowledged."""
 
     number: int
-    """Its id; it need not be in the stream any more."""
+    """The entry ID. The entry may have been deleted from the stream."""
     consumer: bytes
     delivered_ms: int
     deliveries: int
@@ -88,14 +88,14 @@ class StreamGroup:
     last_id: int
     entries_read: int | None
     seen_ms: dict[bytes, int]
-    """The consumers: when each was heard of last."""
+    """Last-seen time by consumer name."""
     pending: list[StreamPending]
-    """In order of ids."""
+    """Pending entries in ID order."""
 
 
 @dataclass(frozen=True, slots=True)
 class StreamContent:
-    """A stream; it may be empty."""
+    """A decoded stream, possibly empty."""
 
     nodes: list[StreamNode]
     last_id: int

@@ -1,7 +1,6 @@
-"""Reading values, in all encodings of Redis 7.0 and in those of the servers before it (Redis: rdb.c, rdbLoadObject).
+"""Decodes values in every encoding of Redis 7.0 and earlier (Redis: rdb.c, rdbLoadObject).
 
-Everything is looked at, as Redis does with `sanitize-dump-payload yes`; and beyond it, scores must be numbers that are
-written as such.
+Input is fully validated, as with `sanitize-dump-payload yes`. In addition, scores must be well-formed numbers.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from redraft.rdb.reader import Reader
 Unpack = Callable[[bytes], list[bytes]]
 
 SCORE_TEXT_MAX = 127
-"""Redis reads no more of a score."""
+"""Maximum length of a textual score that Redis reads."""
 
 _DOUBLE = struct.Struct("<d")
 _SCORE = re.compile(rb"[-+]?(?:[0-9]+\.?[0-9]*(?:[eE][-+]?[0-9]+)?|inf)\Z")
@@ -27,11 +26,11 @@ _NAMED_SCORES = {253: math.nan, 254: math.inf, 255: -math.inf}
 
 
 def decode(body: bytes) -> Content:
-    """The contents of a value that begins with its type. Raises PayloadError."""
+    """Decode a value, starting at its type byte. Raises PayloadError."""
     reader = Reader(body)
     read = _READERS.get(reader.byte())
     if read is None:
-        raise PayloadError("a payload is of an unknown type")
+        raise PayloadError("unknown value type")
     return read(reader)
 
 
@@ -67,7 +66,7 @@ def _list_quicklist_2(reader: Reader) -> Content:
         elif container == types.NODE_PLAIN and data:
             elements.append(data)
         else:
-            raise PayloadError("a list's node is of an unknown kind")
+            raise PayloadError("unknown quicklist node type")
     return _elements(elements)
 
 
@@ -133,37 +132,37 @@ def _sorted_set_packed(unpack: Unpack) -> Callable[[Reader], Content]:
 def _pairs(pairs: list[tuple[float, bytes]]) -> Content:
     demand([member for _, member in pairs], distinct=True)
     if any(map(math.isnan, [score for score, _ in pairs])):
-        raise PayloadError("a score is not a number")
+        raise PayloadError("sorted set score is NaN")
     pairs.sort()
     return SortedSetContent(pairs)
 
 
 def read_score(reader: Reader) -> float:
-    """A score as old versions write it: behind its length, which may stand for one. Raises PayloadError."""
+    """Read a legacy length-prefixed score. Special lengths encode NaN and infinity. Raises PayloadError."""
     size = reader.byte()
     return _NAMED_SCORES[size] if size in _NAMED_SCORES else _score(reader.take(size))
 
 
 def _score(text: bytes) -> float:
     if len(text) > SCORE_TEXT_MAX or not _SCORE.match(text):
-        raise PayloadError("a score is not written as a number")
+        raise PayloadError("malformed sorted set score")
     return float(text)
 
 
-# What all collections demand.
+# Validation shared by all collections.
 
 
 def demand(members: list[bytes], *, distinct: bool = False) -> None:
-    """Raises PayloadError if there is no member, or one twice."""
+    """Raise PayloadError if `members` is empty or, with `distinct`, has duplicates."""
     if not members:
-        raise PayloadError("a collection is empty")
+        raise PayloadError("empty collection")
     if distinct and len(set(members)) != len(members):
-        raise PayloadError("a collection has a member twice")
+        raise PayloadError("duplicate member in a collection")
 
 
 def _demand_pairs(flat: list[bytes]) -> None:
     if len(flat) % 2:
-        raise PayloadError("the last of the pairs has one half only")
+        raise PayloadError("odd number of elements in a hash or sorted set")
     demand(flat[::2], distinct=True)
 
 

@@ -1,4 +1,4 @@
-"""Writing contents as Redis 7.0 does, so that they are held there in the encoding that they had here."""
+"""Encodes values in the format of Redis 7.0, preserving their OBJECT ENCODING."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ from redraft.rdb.contents import (
 from redraft.rdb.writer import length, string
 
 NODE_BYTES = 8192
-"""A list's listpack is closed before it is longer: Redis's own default (list-max-listpack-size -2)."""
+"""Maximum size of a quicklist node, matching Redis's default (list-max-listpack-size -2)."""
 PLAIN_BYTES = 1 << 30
 """An element of this size or more gets a plain node, outside of any listpack."""
 
 SLICE_MEMBERS = 1000
-"""So many members are joined at once: no other thread runs meanwhile, nor while their pieces are freed."""
+"""Members joined per step. Joining and freeing them holds the GIL, so steps are kept short."""
 
 _DOUBLE = struct.Struct("<d")
 
 
 def encode(content: Content) -> bytes:
-    """The type's byte and the value."""
+    """Encode a value, including its type byte."""
     match content:
         case StringContent(data):
             return bytes((types.STRING,)) + string(data)
@@ -94,7 +94,7 @@ def _sorted_set(pairs: list[tuple[float, bytes]], compact: bool) -> bytes:
         scores = (listpack.element(b"%.17g" % score) for score, _ in pairs)
         packed = listpack.join(_in_turns((listpack.element(member) for _, member in pairs), scores))
         return bytes((types.ZSET_LISTPACK,)) + length(len(packed)) + packed
-    backwards = pairs[::-1]  # as Redis writes them: each is inserted before all others when they are read
+    backwards = pairs[::-1]  # as in Redis, so that the loader always inserts at the head
 
     def form(part: slice) -> Iterable[bytes]:
         return (piece for score, member in backwards[part] for piece in (string(member), _DOUBLE.pack(score)))
@@ -107,7 +107,7 @@ def _in_turns(some: Iterable[bytes], others: Iterable[bytes]) -> list[bytes]:
 
 
 def _joined(kind: int, members: int, form: Callable[[slice], Iterable[bytes]]) -> bytes:
-    """A collection that is no listpack; `form` makes the pieces of some members."""
+    """Encode a non-compact collection. `form` encodes a slice of its members."""
     made = bytearray((kind,)) + length(members)
     for start in range(0, members, SLICE_MEMBERS):
         made += b"".join(form(slice(start, start + SLICE_MEMBERS)))

@@ -1,4 +1,4 @@
-"""What is wrong with a payload: a client's mistake, or an accident on its way."""
+"""Errors for malformed or corrupt RDB data."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from redraft.errors import RedraftError
 
 
 class PayloadError(RedraftError):
-    """The payload holds no value."""
+    """The payload does not contain a valid value."""
 
 
 class SealError(PayloadError):
-    """The payload's version is unknown, or its checksum wrong."""
+    """The payload's footer has an unsupported version or a wrong checksum."""

@@ -1,4 +1,4 @@
-"""How large the compressed strings of a DUMP payload become, read from their headers without decompressing them."""
+"""Estimates the decompressed size of a DUMP payload from its string headers."""
 
 from __future__ import annotations
 

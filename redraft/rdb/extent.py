@@ -1,7 +1,7 @@
-"""Where a value ends that begins somewhere in a file, without reading it.
+"""Finds the end of an encoded value without decoding it.
 
-All functions take bytes and a place in them, and answer the place behind. For a value that reaches beyond the bytes
-they either raise IndexError or return a place beyond the end.
+Each function takes a buffer and an offset, and returns the offset after the item. For a truncated item it either raises
+IndexError or returns an offset beyond the buffer.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ Extent = Callable[[bytes, int], int]
 
 
 def length(data: bytes, at: int) -> tuple[int, int]:
-    """A length, and the place behind it. Raises PayloadError."""
+    """Return the length encoded at `at` and the offset after it. Raises PayloadError."""
     head = data[at]
     if head < 0x40:
         return head, at + 1
@@ -28,7 +28,7 @@ def length(data: bytes, at: int) -> tuple[int, int]:
     if head == 0x81:
         data[at + 8]
         return int.from_bytes(data[at + 1 : at + 9], "big"), at + 9
-    raise PayloadError("there is no length where one must be")
+    raise PayloadError("invalid length encoding")
 
 
 def string(data: bytes, at: int) -> int:
@@ -42,7 +42,7 @@ def string(data: bytes, at: int) -> int:
     if head < 0xC3:
         return at + 1 + (1 << (head & 3))
     if head > 0xC3:
-        raise PayloadError("a string is of an unknown form")
+        raise PayloadError("unknown string encoding")
     size, at = length(data, at + 1)
     _, at = length(data, at)
     return at + size
@@ -106,7 +106,7 @@ def _numbers(count: int) -> Extent:
 
 
 def _stream(form: int) -> Extent:
-    """A function that skips a stream of the given form."""
+    """Return a function that skips a stream of the given format version."""
     times = TIME_BYTES * (2 if form >= ACTIVE else 1)
 
     def pending(data: bytes, at: int) -> int:

@@ -1,17 +1,15 @@
-"""Whole files of RDB, as SAVE writes them and a replica is sent them: one record after the other (Redis: rdb.c).
+"""Streaming reader for RDB files, as produced by SAVE or a full sync (Redis: rdb.c).
 
 ```
-"REDIS" and 4 digits       the version; or "VALKEY" and 3
-records                    a byte that says of what kind (`FileReader.records`); of a key that is its value's type, and
-                           its name and value follow
-0xff, since version 5      8 bytes: CRC-64 of all before, little endian; 0: none was made
+header     "REDIS" and a 4-digit version, or "VALKEY" and 3 digits
+records    an opcode and its data (`FileReader.records`); for a key: value type, name, value
+0xff       since version 5 followed by the CRC-64 of all preceding bytes, little endian; 0 if disabled
 ```
 
-Before a key may stand when it expires, and how it was used of late. A file is read in chunks: what is in memory is a
-chunk and the record that is being read, and of a large collection a part (`rdb.parts`).
+A key may be preceded by its expiry time and LRU or LFU data. Memory use is one buffer plus the current record, or one
+part of a large collection (`rdb.parts`).
 
-Sans IO: the caller supplies the function that reads. Nothing that is read is trusted; all errors are a `FileError` that
-says where.
+The caller supplies the read function. Input is untrusted; every error is a `FileError` with a byte offset.
 """
 
 from __future__ import annotations
@@ -32,24 +30,24 @@ from redraft.rdb.stream import TIME_BYTES
 
 MAGIC = b"REDIS"
 VALKEY = b"VALKEY"
-"""Begins the files of Valkey 9; earlier ones begin as those of Redis."""
+"""The magic string of Valkey 9. Earlier versions use Redis's."""
 HEADER_BYTES = 9
 VERSIONS = {MAGIC: 14, VALKEY: 80}
-"""The last ones that are known: those of Redis 8.8, whose newest types are not read (`types`), and of Valkey 9."""
+"""The newest supported RDB versions: Redis 8.8 (except for its newest types; see `types`) and Valkey 9."""
 CHECKSUM_SINCE = 5
 CHUNK_BYTES = 1 << 20
 LARGE_BYTES = 256 * 1024
-"""A collection that takes more is read in parts."""
-EARLY = "the file ends early"
+"""Collections larger than this are read in parts."""
+EARLY = "unexpected end of file"
 STRING_MAX = 512 << 20
-"""No string of Redis or redraft is longer."""
+"""Maximum string length in Redis and redraft."""
 
 SLOT_INFO, LIBRARY, LIBRARY_OF_CANDIDATE, MODULE = 244, 245, 246, 247
 IDLE, FREQUENCY, NOTE, SIZES, EXPIRES_MS, EXPIRES, DATABASE, END = range(248, 256)
 
 
 class FileError(PayloadError):
-    """What is wrong with a file, and at which byte."""
+    """An error in an RDB file, with its byte offset."""
 
     def __init__(self, offset: int, what: str) -> None:
         super().__init__(f"at byte {offset}: {what}")
@@ -57,26 +55,26 @@ class FileError(PayloadError):
 
 
 class Database(NamedTuple):
-    """The keys that follow are of this database."""
+    """A SELECTDB record: the following keys belong to this database."""
 
     number: int
 
 
 class Note(NamedTuple):
-    """What the server that wrote the file tells of itself (`redis-ver`, `ctime`, …)."""
+    """An AUX record: metadata such as `redis-ver` or `ctime`."""
 
     name: bytes
     text: bytes
 
 
 class Library(NamedTuple):
-    """The code of a library of functions."""
+    """The source code of a function library."""
 
     code: bytes
 
 
 class Key(NamedTuple):
-    """A key, and its value as it stands in the file: the type's byte and what follows."""
+    """A key and its still encoded value, starting with the type byte."""
 
     name: bytes
     deadline_ms: int | None
@@ -85,7 +83,7 @@ class Key(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class LargeKey:
-    """A key whose value is read while its parts are taken, which is before the next record is."""
+    """A key whose value is read lazily. `parts` is valid only until the next record is requested."""
 
     name: bytes
     deadline_ms: int | None
@@ -111,7 +109,7 @@ Record = Database | Note | Library | Key | LargeKey | UnsupportedKey | ModuleMet
 
 
 class FileReader(Reader):
-    """A file from its beginning. `read(count)` answers the next bytes, at most so many, and none at its end."""
+    """Reads an RDB file sequentially. `read(count)` must return up to `count` bytes, or none at end of file."""
 
     __slots__ = ("_before", "_crc", "_extents", "_has_parts_taken", "_read", "has_checksum", "now_ms", "version")
 
@@ -120,41 +118,41 @@ class FileReader(Reader):
         super().__init__(b"")
         self._read = read
         self._before = 0
-        """How many bytes of the file came before the buffer."""
+        """The file offset of the start of the buffer."""
         self._crc = 0
         """The CRC-64 of the bytes that were read and dropped from the buffer."""
         self.now_ms = now_ms
         self._has_parts_taken = False
-        """Whether somebody has begun to read the present large value."""
+        """Whether the caller has started to consume the current large value."""
         self.has_checksum = False
         """Whether the file has a checksum; known once its end was read."""
         with_version = self._whole(lambda: self.take(HEADER_BYTES))
         magic = next(filter(with_version.startswith, VERSIONS), b"")
         if not magic or not with_version[len(magic) :].isdigit():
-            raise FileError(0, "this is no file of RDB")
+            raise FileError(0, "not an RDB file")
         self.version = int(with_version[len(magic) :])
         """The version of the file's RDB format."""
         most = VERSIONS[magic]
         if self.version > most:
-            raise FileError(len(magic), f"the file is of version {self.version}, and {most} is the last one known")
+            raise FileError(len(magic), f"unsupported RDB version {self.version}; the newest supported is {most}")
         self._extents = EXTENTS if magic == VALKEY else _EXTENTS_OF_REDIS
 
     @property
     def offset(self) -> int:
-        """How many bytes were read."""
+        """The number of bytes consumed."""
         return self._before + self._at
 
     def take(self, count: int) -> bytes:
-        """The next `count` bytes."""
+        """Consume `count` bytes, refilling the buffer as needed."""
         if count > STRING_MAX:
-            raise PayloadError(f"a string of {count} bytes is longer than any can be")
+            raise PayloadError(f"string of {count} bytes exceeds the maximum length")
         while self._at + count > len(self._data):
             if not self._fetch(self._at + count - len(self._data)):
                 raise PayloadError(EARLY)
         return super().take(count)
 
     def string(self) -> bytes:
-        """A string."""
+        """Read a string, refilling the buffer as needed."""
         if self.is_done():
             self._fetch(1)
         return super().string()
@@ -169,7 +167,7 @@ class FileReader(Reader):
         return bool(more)
 
     def _whole(self, read: Callable[[], bytes]) -> bytes:
-        """Read something that is small. Raises FileError."""
+        """Call `read`, converting PayloadError to a FileError at the current offset."""
         offset = self.offset
         try:
             return read()
@@ -177,7 +175,7 @@ class FileReader(Reader):
             raise FileError(offset, str(error)) from error
 
     def records(self) -> Iterator[Record]:
-        """All records up to the end, whose checksum is looked at. Raises FileError."""
+        """Yield all records, then verify the checksum. Raises FileError."""
         began = self.offset
         try:
             while True:
@@ -213,8 +211,8 @@ class FileReader(Reader):
             raise FileError(began, str(error)) from error
 
     def _small_keys(self) -> Iterator[Key]:
-        """The keys that come next, as long as they are wholly in the buffer: nearly all of a file. What is left to
-        `_key` takes four times as long."""
+        """Yield consecutive keys that lie entirely in the buffer. This fast path covers most of a file and is four
+        times as fast as `_key`."""
         data, at, extents = self._data, self._at, self._extents
         size = len(data)
         try:
@@ -240,7 +238,7 @@ class FileReader(Reader):
             return
 
     def _kind(self) -> tuple[int, int | None]:
-        """A record's first byte, and the deadline that may stand before a key's."""
+        """Read a record's opcode and the expiry time that may precede it."""
         deadline_ms = None
         while True:
             kind = self.byte()
@@ -252,7 +250,7 @@ class FileReader(Reader):
                 self.length()
             elif kind == FREQUENCY:
                 self.byte()
-            elif kind == KEY_METADATA and self._extents is _EXTENTS_OF_REDIS:  # Valkey uses the opcode otherwise
+            elif kind == KEY_METADATA and self._extents is _EXTENTS_OF_REDIS:  # Valkey reuses this opcode
                 skip_key_metadata(self)
             else:
                 return kind, deadline_ms
@@ -267,7 +265,7 @@ class FileReader(Reader):
         return Key(name, deadline_ms, _KINDS[kind] + value)
 
     def _pass_over(self, kind: int, parts: Iterator[Content]) -> None:
-        """Go to the end of a large value, whether or not the caller has taken some of its parts."""
+        """Skip the rest of a large value, which the caller may have partly consumed."""
         member = MEMBERS.get(kind)
         if self._has_parts_taken or member is None:
             for _ in parts:
@@ -312,14 +310,14 @@ class FileReader(Reader):
                 raise PayloadError(EARLY)
 
     def _check_end(self) -> None:
-        """Verify the checksum behind the last record."""
+        """Verify the checksum after the last record."""
         if self.version < CHECKSUM_SINCE:
             return
         crc = crc64(self._data[: self._at], self._crc)
         told = int.from_bytes(self.take(8), "little")
         self.has_checksum = told != 0
         if told not in (0, crc):
-            raise PayloadError("the checksum is wrong: the file is damaged somewhere before")
+            raise PayloadError("checksum mismatch: the file is corrupt")
 
 
 _EXTENTS_OF_REDIS = {kind: extent for kind, extent in EXTENTS.items() if kind != types.HASH_OF_VALKEY}
@@ -328,9 +326,9 @@ _KINDS = [bytes((kind,)) for kind in range(256)]
 
 
 def _refusal(kind: int) -> str:
-    """Why a record is not read."""
+    """Return the error message for an unsupported opcode."""
     if kind == types.MODULE:
         return "this module value has an obsolete format that cannot be skipped"
     if kind == LIBRARY_OF_CANDIDATE:
-        return "these are functions as only a release candidate of Redis 7.0 wrote them"
-    return f"a record is of the unknown kind {kind}"
+        return "unsupported function format from a release candidate of Redis 7.0"
+    return f"unknown record type {kind}"

@@ -1,4 +1,4 @@
-"""Libraries of functions in a payload: what FUNCTION DUMP answers, and FUNCTION RESTORE takes (Redis: functions.c)."""
+"""The payload format of FUNCTION DUMP and FUNCTION RESTORE (Redis: functions.c)."""
 
 from __future__ import annotations
 
@@ -8,20 +8,20 @@ from redraft.rdb.reader import Reader
 from redraft.rdb.writer import string
 
 LIBRARY = 245
-"""The byte before the code of each."""
+"""The opcode that precedes each library's source."""
 
 
 def dump(codes: list[bytes]) -> bytes:
-    """The payload of the code of some libraries."""
+    """Serialize library sources into a payload."""
     return payload.seal(b"".join([bytes((LIBRARY,)) + string(code) for code in codes]))
 
 
 def load(data: bytes) -> list[bytes]:
-    """The code of each library in a payload. Raises SealError; PayloadError for what holds something else."""
+    """Return the library sources in a payload. Raises SealError, or PayloadError for other content."""
     reader = Reader(payload.unseal(data))
     codes: list[bytes] = []
     while not reader.is_done():
         if reader.byte() != LIBRARY:
-            raise PayloadError("a payload holds something that is no library")
+            raise PayloadError("payload record is not a function library")
         codes.append(reader.string())
     return codes

@@ -21,20 +21,20 @@ _FORMATS = {2: "h", 4: "i", 8: "q"}
 
 
 def read(data: bytes) -> list[int]:
-    """The integers; at least one. Raises PayloadError."""
+    """Decode a non-empty intset. Raises PayloadError."""
     if len(data) < _HEADER.size:
-        raise PayloadError("an intset ends inside its header")
+        raise PayloadError("truncated intset header")
     width, count = _HEADER.unpack_from(data)
     if width not in _FORMATS or not count or len(data) != _HEADER.size + width * count:
-        raise PayloadError("an intset is not of the size that it tells")
+        raise PayloadError("intset size does not match its header")
     numbers = struct.unpack_from(f"<{count}{_FORMATS[width]}", data, _HEADER.size)
     if not all(map(lt, numbers, islice(numbers, 1, None))):
-        raise PayloadError("an intset is out of order")
+        raise PayloadError("intset is not sorted")
     return list(numbers)
 
 
 def write(numbers: Iterable[int]) -> bytes:
-    """The intset of distinct 64-bit integers."""
+    """Encode distinct 64-bit integers as an intset."""
     ordered = sorted(numbers)
     largest = max(-ordered[0] - 1, ordered[-1])
     width = 2 if largest < 1 << 15 else 4 if largest < 1 << 31 else 8

@@ -1,15 +1,15 @@
-"""Listpacks: strings in a row, each followed by its own length for whoever walks backwards (Redis: listpack.c).
+"""Listpacks: a sequence of strings, each followed by a back-length for reverse iteration (Redis: listpack.c).
 
 ```
-4 bytes     bytes of the whole, little endian
+4 bytes     total size, little endian
 2 bytes     count of elements; 65535: unknown
-elements    a head that tells the type and the length, data, and the length of both as `_tail` writes it
+elements    a header with type and length, the data, and the back-length of both (`_tail`)
 1 byte      0xff
 ```
 
-A string that is the decimal form of a 64-bit integer is held as one; so it reads back as the same string.
+A string that is the decimal form of a 64-bit integer is stored as an integer, and decodes to the same string.
 
-| head | what | data |
+| header | type | data |
 |---|---|---|
 | `0xxxxxxx` | an integer from 0 to 127 | |
 | `110xxxxx` | a 13-bit integer | 1 byte: its low bits |
@@ -36,20 +36,20 @@ _INTEGER_BYTES = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
 _INTEGER_TEXT_MAX = 20
 _SMALL = [b"%d" % number for number in range(128)]
 _SHORT = [(bytes((0x80 | size,)), bytes((size + 1,))) for size in range(64)]
-"""Head and tail of a short string, by its length."""
+"""Header and back-length of a short string, indexed by its length."""
 _NARROW = [bytes((number, 1)) for number in range(128)]
 _NARROW += [bytes((0xC0 | number >> 8 & 0x1F, number & 0xFF, 2)) for number in (*range(128, 4096), *range(-4096, 0))]
-"""Integers of 7 and of 13 bits; negative ones are found from the end."""
+"""Encoded 7-bit and 13-bit integers, indexed by value. Negative values index from the end."""
 
 
 def read(data: bytes) -> list[bytes]:
-    """The elements. Raises PayloadError."""
+    """Decode a listpack into its elements. Raises PayloadError."""
     end = len(data) - 1
     if end < HEADER_BYTES or data[end] != 0xFF:
-        raise PayloadError("a listpack has no end")
+        raise PayloadError("listpack terminator is missing")
     size, count = _HEADER.unpack_from(data)
     if size != len(data):
-        raise PayloadError("a listpack is of another size than it tells")
+        raise PayloadError("listpack size does not match its header")
     elements: list[bytes] = []
     append = elements.append
     at = HEADER_BYTES
@@ -76,26 +76,26 @@ def read(data: bytes) -> list[bytes]:
                 following = at + 1 + _INTEGER_BYTES[head]
                 append(b"%d" % int.from_bytes(data[at + 1 : following], "little", signed=True))
             else:
-                raise PayloadError("a listpack has an element of an unknown type")
+                raise PayloadError("unknown listpack element type")
             length = following - at
             if length < 128:
                 if data[following] != length:
-                    raise PayloadError("a listpack cannot be walked backwards")
+                    raise PayloadError("invalid listpack back-length")
                 at = following + 1
             else:
                 tail = _tail(length)
                 at = following + len(tail)
                 if data[following:at] != tail:
-                    raise PayloadError("a listpack cannot be walked backwards")
+                    raise PayloadError("invalid listpack back-length")
     except IndexError:
-        raise PayloadError("a listpack ends inside an element") from None
+        raise PayloadError("truncated listpack element") from None
     if at != end or count not in (len(elements), COUNT_UNKNOWN):
-        raise PayloadError("a listpack has another count of elements than it tells")
+        raise PayloadError("listpack element count does not match its header")
     return elements
 
 
 def element(data: bytes) -> bytes:
-    """A string as it stands in a listpack."""
+    """Encode a string as a listpack element."""
     size = len(data)
     if 0 < size <= _INTEGER_TEXT_MAX and data[0] < 0x3A:
         number = parse_int64(data)
@@ -110,31 +110,31 @@ def element(data: bytes) -> bytes:
 
 
 def integer(number: int) -> bytes:
-    """A 64-bit integer as it stands in a listpack."""
+    """Encode a 64-bit integer as a listpack element."""
     if -4096 <= number < 4096:
         return _NARROW[number]
     bits = (number if number >= 0 else ~number).bit_length() + 1
     for head, width in _INTEGER_BYTES.items():
         if bits <= 8 * width:
             return bytes((head,)) + number.to_bytes(width, "little", signed=True) + bytes((width + 1,))
-    raise OverflowError(f"{number} is no 64-bit integer")
+    raise OverflowError(f"{number} does not fit in 64 bits")
 
 
 def write(elements: Iterable[bytes]) -> bytes:
-    """The listpack of some strings."""
+    """Encode strings as a listpack."""
     return join(list(map(element, elements)))
 
 
 def join(parts: list[bytes]) -> bytes:
-    """The listpack of what `element` and `integer` made."""
+    """Build a listpack from the results of `element` and `integer`."""
     body = b"".join(parts)
     size = HEADER_BYTES + len(body) + len(END)
     return _HEADER.pack(size, min(len(parts), COUNT_UNKNOWN)) + body + END
 
 
 def _tail(length: int) -> bytes:
-    """The length of an element, to be read from its last byte: 7 bits a byte, the high ones first; all but the first
-    byte have their top bit set."""
+    """Encode an element's back-length: 7 bits per byte, most significant first, with the top bit set in all but the
+    first byte."""
     if length < 128:
         return bytes((length,))
     count = 2 if length < 16383 else 3 if length < 2097151 else 4 if length < 268435455 else 5

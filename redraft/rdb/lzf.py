@@ -1,9 +1,8 @@
-"""LZF, in which Redis packs strings longer than 20 bytes. Only unpacking: Redis takes strings unpacked as well.
+"""LZF decompression. Redis compresses strings over 20 bytes but accepts plain ones, so no compressor is needed.
 
-A packed string is a row of instructions. A control byte below 32 says how many bytes follow, less one, that stand for
-themselves. Any other repeats what was unpacked already: its high three bits are the length less two (7: a byte more
-of length follows), its low five and the next byte are how far back to begin, less one. What is repeated may reach into
-itself.
+A control byte below 32 starts a literal run of that many bytes plus one. Any other starts a back-reference: its high
+three bits are the length minus two (7 means that another length byte follows), and its low five bits with the next byte
+are the distance minus one. A back-reference may overlap its own output.
 """
 
 from __future__ import annotations
@@ -11,13 +10,13 @@ from __future__ import annotations
 from redraft.rdb.errors import PayloadError
 
 MOST_FROM_A_BYTE = 88
-"""Three bytes unpack to 264 at the most."""
+"""Maximum expansion ratio: three bytes decompress to at most 264."""
 
 
 def decompress(packed: bytes, size: int) -> bytes:
-    """The `size` bytes that were packed. Raises PayloadError."""
+    """Decompress to exactly `size` bytes. Raises PayloadError."""
     if not 0 < size <= MOST_FROM_A_BYTE * len(packed):
-        raise PayloadError("a packed string cannot be of that size")
+        raise PayloadError("invalid uncompressed size for an LZF string")
     out = bytearray()
     at, end = 0, len(packed)
     try:
@@ -37,7 +36,7 @@ def decompress(packed: bytes, size: int) -> bytes:
             at += 1
             start = len(out) - back
             if start < 0:
-                raise PayloadError("a packed string repeats what is before its beginning")
+                raise PayloadError("LZF back-reference points before the start of the string")
             if back >= count:
                 out += out[start : start + count]
             else:
@@ -45,7 +44,7 @@ def decompress(packed: bytes, size: int) -> bytes:
             if len(out) > size:
                 break
     except IndexError:
-        raise PayloadError("a packed string ends inside an instruction") from None
+        raise PayloadError("truncated LZF instruction") from None
     if at != end or len(out) != size:
-        raise PayloadError("a packed string is of another size than told")
+        raise PayloadError("LZF string does not match its declared size")
     return bytes(out)

@@ -1,12 +1,10 @@
-"""Values as Redis 7.2 to 8.8 write them into files. RESTORE takes none of them, nor does it in Redis 7.0.
+"""Value encodings of Redis 7.2 to 8.8, for import. RESTORE rejects them, as Redis 7.0 does.
 
-Fields of a hash may have a time to live of their own there. In redraft they have none: a field whose time is over is
-left out, and the others stay for good.
+redraft has no TTLs on hash fields: expired fields are dropped and the others become persistent.
 
 ```
-hash with times      8 bytes: the first time; a count; for each field: 0 or its time less the first and plus 1, the
-                     field, its value
-packed, with times   8 bytes: the first time; a listpack: field, value, 0 or its time, …
+hash with TTLs       minimum expiry (8 bytes); count; per field: 0 or (expiry - minimum + 1), field, value
+listpack with TTLs   minimum expiry (8 bytes); a listpack of field, value, 0 or expiry, …
 ```
 """
 
@@ -25,8 +23,8 @@ WITH_TIMES = (types.HASH_OF_VALKEY, types.HASH_WITH_TIMES, types.HASH_LISTPACK_W
 
 
 def decode_any(body: bytes, now_ms: int) -> Content:
-    """The contents of a value that begins with its type, whichever version wrote it. A hash whose fields are all over
-    is empty. Raises PayloadError."""
+    """Decode a value of any supported version, starting at its type byte. A hash is empty if all its fields have
+    expired. Raises PayloadError."""
     read = _READERS.get(body[0])
     return decode.decode(body) if read is None else read(Reader(body[1:]), now_ms)
 
@@ -51,7 +49,7 @@ def _hash_packed(reader: Reader, now_ms: int) -> Content:
     flat = listpack.read(reader.string())
     times = [parse_int64(each) for each in flat[2::3]]
     if len(flat) % 3 or None in times:
-        raise PayloadError("a field has no time to live")
+        raise PayloadError("missing or invalid hash field TTL")
     return unexpired(list(zip(times, flat[::3], flat[1::3], strict=True)), now_ms)  # type: ignore[arg-type]
 
 
@@ -60,24 +58,24 @@ def _hash_of_valkey(reader: Reader, now_ms: int) -> Content:
 
 
 def field_of_valkey(reader: Reader) -> tuple[int, bytes, bytes]:
-    """A field: its time (-1 if it has none), its name and its value."""
+    """Read a Valkey hash field as (expiry time or -1, name, value)."""
     field, value = reader.string(), reader.string()
     return int.from_bytes(reader.take(TIME_BYTES), "little", signed=True), field, value
 
 
 def read_time(reader: Reader) -> int:
-    """A time in milliseconds."""
+    """Read a timestamp in milliseconds."""
     return int.from_bytes(reader.take(TIME_BYTES), "little")
 
 
 def timed_field(reader: Reader, first_ms: int) -> tuple[int, bytes, bytes]:
-    """A field: its time or 0, its name and its value."""
+    """Read a hash field as (expiry time or 0, name, value)."""
     later_ms = reader.length()
     return later_ms and first_ms + later_ms - 1, reader.string(), reader.string()
 
 
 def unexpired(fields: list[tuple[int, bytes, bytes]], now_ms: int) -> HashContent:
-    """The fields whose time is not over."""
+    """Build a hash from the fields that have not expired."""
     decode.demand([field for _, field, _ in fields], distinct=True)
     kept = [(field, value) for time_ms, field, value in fields if not 0 < time_ms <= now_ms]
     return HashContent([field for field, _ in kept], [value for _, value in kept])

@@ -1,9 +1,9 @@
-"""A value that is read part by part: of one with millions of members, few are in memory at a time.
+"""Reads large values in parts, to bound memory use.
 
-Each part is contents of the value's type with some of its members, in their order. A stream ends with a part that has
-no entries, but its counters and groups.
+Each part is a `Content` of the value's type with consecutive members. A stream's last part has no entries, only its
+counters and groups.
 
-That no member occurs twice is checked only within each part.
+Duplicate members are detected only within a part.
 """
 
 from __future__ import annotations
@@ -32,14 +32,14 @@ PART_BYTES = 64 * 1024
 """A part ends with the member that brings it to this size."""
 PART_MEMBERS = 1000
 _MEMBER_BYTES = PART_BYTES // PART_MEMBERS
-"""The least size that a member is counted with, so that a part has about `PART_MEMBERS` at most."""
+"""Minimum size charged per member, which limits a part to about `PART_MEMBERS`."""
 
 _DOUBLE = struct.Struct("<d")
 T = TypeVar("T")
 
 
 def read_parts(reader: Reader, kind: int, now_ms: int) -> Iterator[Content]:
-    """The parts of a value of a type, from behind the type's byte. Raises PayloadError."""
+    """Yield the parts of a value, starting after its type byte. Raises PayloadError."""
     read = _PARTS.get(kind)
     if read is not None:
         yield from read(reader, now_ms)
@@ -55,7 +55,7 @@ def read_parts(reader: Reader, kind: int, now_ms: int) -> Iterator[Content]:
 
 
 def split(content: Content) -> Iterator[Content]:
-    """The parts of a collection that is in memory already."""
+    """Split an already decoded collection into parts."""
     match content:
         case ListContent(elements):
             yield from map(ListContent, _batches(iter(elements), len))
@@ -98,7 +98,7 @@ def _scored_bytes(pair: tuple[float, bytes]) -> int:
     return len(pair[1])
 
 
-# Each type that is no single string.
+# Readers for types that are not encoded as a single string.
 
 
 def _strings(reader: Reader) -> Iterator[bytes]:
@@ -119,7 +119,7 @@ def _quicklist_2(reader: Reader, _now_ms: int) -> Iterator[Content]:
         for _ in range(reader.length()):
             container, data = reader.length(), reader.string()
             if container not in (types.NODE_PACKED, types.NODE_PLAIN):
-                raise PayloadError("a list's node is of an unknown kind")
+                raise PayloadError("unknown quicklist node type")
             yield from listpack.read(data) if container == types.NODE_PACKED else (data,)
 
     return map(ListContent, _batches(elements(), len))
@@ -155,7 +155,7 @@ def _sorted_set(read: Callable[[Reader], float]) -> Callable[[Reader, int], Iter
                 member = reader.string()
                 score = read(reader)
                 if math.isnan(score):
-                    raise PayloadError("a score is not a number")
+                    raise PayloadError("sorted set score is NaN")
                 yield score, member
 
         return map(SortedSetContent, _batches(pairs(), _scored_bytes))

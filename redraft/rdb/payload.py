@@ -1,13 +1,13 @@
-"""A payload, as DUMP answers it: a value under a seal that tells the version and a checksum (Redis: cluster.c).
+"""DUMP payloads: an encoded value and a footer with version and checksum (Redis: cluster.c).
 
 ```
-1 byte      the value's type (see `rdb.types`)
-the value   as the type has it
-2 bytes     version of the format, little endian
-8 bytes     CRC-64 of all before, little endian
+1 byte      value type (see `rdb.types`)
+n bytes     encoded value
+2 bytes     RDB version, little endian
+8 bytes     CRC-64 of all preceding bytes, little endian
 ```
 
-As in Redis, bytes between the end of the value and the seal are ignored.
+As in Redis, bytes between the value and the footer are ignored.
 """
 
 from __future__ import annotations
@@ -25,27 +25,27 @@ SEAL_BYTES = VERSION_BYTES + 8
 
 
 def dump(content: Content) -> bytes:
-    """The payload of some contents."""
+    """Serialize a value as a DUMP payload."""
     return seal(encode(content))
 
 
 def load(payload: bytes) -> Content:
-    """The contents of a payload. Raises SealError; PayloadError where what is under the seal is no value."""
+    """Decode a DUMP payload. Raises SealError for a bad footer and PayloadError for a bad value."""
     return decode(unseal(payload))
 
 
 def seal(body: bytes) -> bytes:
-    """A value with its seal."""
+    """Append the version and checksum footer."""
     body += VERSION.to_bytes(VERSION_BYTES, "little")
     return body + crc64(body).to_bytes(8, "little")
 
 
 def unseal(payload: bytes, *, any_version: bool = False) -> bytes:
-    """What is under the seal. `any_version` accepts payloads of newer servers. Raises SealError."""
+    """Verify and strip the footer. `any_version` accepts payloads from newer servers. Raises SealError."""
     if len(payload) < SEAL_BYTES:
-        raise SealError("a payload is shorter than its seal")
+        raise SealError("payload is shorter than its footer")
     if not any_version and int.from_bytes(payload[-SEAL_BYTES:-8], "little") > VERSION:
-        raise SealError("a payload is of a version to come")
+        raise SealError("unsupported payload version")
     if crc64(payload[:-8]) != int.from_bytes(payload[-8:], "little"):
-        raise SealError("a payload's checksum is wrong")
+        raise SealError("payload checksum mismatch")
     return payload[:-SEAL_BYTES]

@@ -1,12 +1,12 @@
-"""Reading the units that all values are written in: lengths and strings (Redis: rdb.c, rdbLoadLen).
+"""Reads the RDB primitives: lengths and strings (Redis: rdb.c, rdbLoadLen).
 
-| first byte | what |
+| first byte | meaning |
 |---|---|
 | `00xxxxxx` | a length of 6 bits |
 | `01xxxxxx` | a length of 14 bits: these and the next byte |
 | `80` `81` | a length: 4, 8 bytes, big endian |
 | `c0` `c1` `c2` | a string that is the decimal form of an integer: 1, 2, 4 bytes, little endian |
-| `c3` | a packed string: the length packed, the length, LZF |
+| `c3` | a compressed string: compressed length, original length, LZF data |
 
 A plain string is its length and its bytes.
 """
@@ -22,7 +22,7 @@ SHORT_BYTES = 1 << 6
 
 
 class Reader:
-    """A place in a payload. All methods move it, and raise PayloadError."""
+    """A cursor over a payload. Reads advance it, and raise PayloadError on malformed input."""
 
     __slots__ = ("_at", "_data")
 
@@ -31,7 +31,7 @@ class Reader:
         self._at = 0
 
     def is_done(self) -> bool:
-        """Whether nothing is left."""
+        """Whether all buffered input has been consumed."""
         return self._at >= len(self._data)
 
     def rest(self) -> bytes:
@@ -39,20 +39,20 @@ class Reader:
         return self._data[self._at :]
 
     def take(self, count: int) -> bytes:
-        """The next `count` bytes."""
+        """Consume and return `count` bytes."""
         at = self._at
         end = self._at = at + count
         taken = self._data[at:end]
         if len(taken) != count:
-            raise PayloadError("a payload ends early")
+            raise PayloadError("truncated payload")
         return taken
 
     def byte(self) -> int:
-        """The next byte."""
+        """Read one byte."""
         return self.take(1)[0]
 
     def length(self) -> int:
-        """A length, or any other number of 64 bits without a sign."""
+        """Read a length-encoded unsigned 64-bit integer."""
         first = self.byte()
         kind = first >> 6
         if kind == 0:
@@ -63,10 +63,10 @@ class Reader:
             return int.from_bytes(self.take(4), "big")
         if first == 0x81:
             return int.from_bytes(self.take(8), "big")
-        raise PayloadError("a payload has no length where one must be")
+        raise PayloadError("invalid length encoding")
 
     def string(self) -> bytes:
-        """A string."""
+        """Read a plain, integer-encoded or compressed string."""
         data, at = self._data, self._at
         if at < len(data) and data[at] >= 0xC0:
             self._at = at + 1
@@ -74,7 +74,7 @@ class Reader:
             if form < PACKED:
                 return b"%d" % int.from_bytes(self.take(1 << form), "little", signed=True)
             if form > PACKED:
-                raise PayloadError("a payload has a string of an unknown form")
+                raise PayloadError("unknown string encoding")
             packed_bytes, size = self.length(), self.length()
             return lzf.decompress(self.take(packed_bytes), size)
         return self.take(self.length())
@@ -84,8 +84,8 @@ class Reader:
         return self.rows(count, 0)[0]
 
     def rows(self, count: int, behind: int) -> tuple[list[bytes], list[bytes]]:
-        """Read `count` strings, each followed by `behind` bytes. Returns the strings, and the bytes behind each. Short
-        ones, as nearly all are, take a fifth of the time that `string` does."""
+        """Read `count` strings, each followed by `behind` bytes. Returns the strings and their suffixes. For short
+        strings this is five times as fast as `string`."""
         data, at = self._data, self._at
         strings: list[bytes] = []
         others: list[bytes] = []
@@ -106,6 +106,6 @@ class Reader:
         except IndexError:
             at = len(data) + 1
         if at > len(data):
-            raise PayloadError("a payload ends early")
+            raise PayloadError("truncated payload")
         self._at = at
         return strings, others

@@ -74,7 +74,7 @@ def _skip_module_items(reader: Reader) -> None:
 
 def _skip_item(reader: Reader, items: _Items, opcode: int) -> None:
     if opcode not in items:
-        raise PayloadError(f"a value has an item of the unknown type {opcode}")
+        raise PayloadError(f"unknown item type {opcode} in a value")
     items[opcode](reader)
 
 

@@ -1,17 +1,17 @@
-"""Streams: nodes, counters, and groups with what they delivered (Redis: rdb.c).
+"""RDB encoding of streams: nodes, counters and consumer groups (Redis: rdb.c).
 
 ```
-nodes       for each: the id that it began with, as a string of 16 bytes; its listpack, as a string
-length      of the stream
-last id     milliseconds, sequence: lengths
-since 7.0   the first entry's id, the highest deleted id, the count of entries ever added
-groups      for each: name, last id, since 7.0 the count of entries read
-            pending entries, each: id (16 bytes), when it was delivered (8), how often
-            consumers, each: name, when it was seen (8), ids of its pending entries (16 each)
+nodes       each: first ID as a 16-byte string, listpack as a string
+length      number of entries
+last ID     milliseconds and sequence, length-encoded
+since 7.0   first ID, highest deleted ID, number of entries ever added
+groups      each: name, last ID, since 7.0 the number of entries read
+            pending entries, each: ID (16 bytes), delivery time (8), delivery count
+            consumers, each: name, seen time (8), pending IDs (16 each)
 ```
 
-A count precedes each row. Beyond what Redis checks, entries must be in order, below the stream's last id, and as many
-as its length; and a pending entry must have one consumer.
+Each list is preceded by its count. Validation is stricter than in Redis: entries must be ordered, not exceed the last
+ID, and match the length, and each pending entry must have exactly one consumer.
 """
 
 from __future__ import annotations
@@ -26,33 +26,33 @@ from redraft.rdb.reader import Reader
 from redraft.rdb.writer import length, string
 
 COUNTED, ACTIVE, WITH_PRODUCERS, REFUSED = 2, 3, 4, 5
-"""The versions of the format, named by what each added: since Redis 7.0 counts of entries, since 7.2 a second time for
-each consumer, since 8.6 what producers have sent, since 8.8 the entries that consumers have given back."""
+"""Stream format versions, named after what each added: entry counters (Redis 7.0), consumer active time (7.2),
+idempotent producer state (8.6), and entries released by their consumers (8.8)."""
 NOBODY = b"nobody"
-"""The consumer to which redraft assigns the pending entries that their consumer has given back."""
+"""The placeholder owner of pending entries that their consumer has released."""
 ID_BYTES = 16
 TIME_BYTES = 8
 
 _MASK64 = (1 << 64) - 1
 _UNKNOWN = _MASK64
-"""A count of entries read that is not known: -1."""
+"""Encodes an unknown entries-read count (-1)."""
 
 
 # Reading.
 
 
 def read(reader: Reader) -> Content:
-    """A stream as Redis 7.0 writes it. Raises PayloadError."""
+    """Read a stream in the format of Redis 7.0. Raises PayloadError."""
     return read_form(reader, 2)
 
 
 def read_uncounted(reader: Reader) -> Content:
-    """A stream as Redis 5 and 6 wrote it, without counts of entries. Raises PayloadError."""
+    """Read a stream in the format of Redis 5 and 6, which lacks entry counters. Raises PayloadError."""
     return read_form(reader, 1)
 
 
 def read_form(reader: Reader, form: int) -> Content:
-    """A stream in one of its forms, 1 to 5. Raises PayloadError."""
+    """Read a stream in format version 1 to 5. Raises PayloadError."""
     nodes = list(read_nodes(reader))
     size = sum([len(node.entries) for node in nodes])
     first_id, highest = (nodes[0].entries[0][0], nodes[-1].last) if nodes else (0, 0)
@@ -61,19 +61,19 @@ def read_form(reader: Reader, form: int) -> Content:
 
 
 def read_rest(reader: Reader, size: int, first_id: int, highest: int, form: int) -> StreamContent:
-    """What stands behind the nodes, which have so many entries, from the first id to the highest. Raises
-    PayloadError."""
+    """Read the counters and groups after the nodes, which held `size` entries with IDs from `first_id` to `highest`.
+    Raises PayloadError."""
     if reader.length() != size:
-        raise PayloadError("a stream is of another length than it tells")
+        raise PayloadError("stream length does not match its entries")
     last_id = _read_id(reader)
     if last_id < highest:
-        raise PayloadError("a stream's last id is below an entry's")
+        raise PayloadError("stream entry ID exceeds the last ID")
     max_deleted_id, entries_added = 0, size
     if form >= COUNTED:
-        _read_id(reader)  # the first entry's, which the nodes have told
+        _read_id(reader)  # the first ID, already known from the nodes
         max_deleted_id, entries_added = _read_id(reader), reader.length()
         if entries_added > INT64_MAX:
-            raise PayloadError("a stream has a count below 0")
+            raise PayloadError("negative entries-added count in a stream")
     groups: dict[bytes, StreamGroup] = {}
     for _ in range(reader.length()):
         name, group_last_id = reader.string(), _read_id(reader)
@@ -84,7 +84,7 @@ def read_rest(reader: Reader, size: int, first_id: int, highest: int, form: int)
         else:
             entries_read = _estimated_read(group_last_id, first_id, last_id, size)
         if name in groups:
-            raise PayloadError("a stream has a group twice")
+            raise PayloadError("duplicate consumer group")
         groups[name] = _read_group(reader, name, group_last_id, entries_read, form)
     if form >= WITH_PRODUCERS:
         _pass_over_producers(reader)
@@ -92,23 +92,23 @@ def read_rest(reader: Reader, size: int, first_id: int, highest: int, form: int)
 
 
 def read_nodes(reader: Reader) -> Iterator[StreamNode]:
-    """The nodes. Raises PayloadError."""
+    """Yield the stream's nodes. Raises PayloadError."""
     last = -1
     for _ in range(reader.length()):
         key = reader.string()
         if len(key) != ID_BYTES:
-            raise PayloadError("a stream's node has no id")
+            raise PayloadError("invalid stream node ID")
         node = stream_node.read(int.from_bytes(key, "big"), reader.string())
         if node.first <= last:
-            raise PayloadError("a stream's nodes are out of order")
+            raise PayloadError("stream nodes are out of order")
         if not node.entries:
-            raise PayloadError("a stream's node has no entry")
+            raise PayloadError("empty stream node")
         last = node.last
         yield node
 
 
 def _estimated_read(group_last_id: int, first_id: int, last_id: int, size: int) -> int | None:
-    """How many entries a group has read of a stream of which nothing is known to be deleted."""
+    """Estimate a group's entries-read count, assuming no deletions. Returns None if unknown."""
     if not size:
         return 0
     if group_last_id == last_id:
@@ -123,27 +123,27 @@ def _read_group(reader: Reader, name: bytes, last_id: int, entries_read: int | N
     for _ in range(reader.length()):
         number = int.from_bytes(reader.take(ID_BYTES), "big")
         if number in delivered:
-            raise PayloadError("an entry is pending twice")
+            raise PayloadError("duplicate pending entry")
         delivered[number] = _read_time(reader), _signed(reader.length())
     seen_ms: dict[bytes, int] = {}
     pending: dict[int, StreamPending] = {}
     for _ in range(reader.length()):
         consumer = reader.string()
         if consumer in seen_ms:
-            raise PayloadError("a group has a consumer twice")
+            raise PayloadError("duplicate consumer in a group")
         seen_ms[consumer] = _read_time(reader)
         if form >= ACTIVE:
-            _read_time(reader)  # when it was last given something, which 7.0 does not tell
+            _read_time(reader)  # the active time, which Redis 7.0 does not report
         for _ in range(reader.length()):
             number = int.from_bytes(reader.take(ID_BYTES), "big")
             if number in pending or number not in delivered:
-                raise PayloadError("a consumer has an entry that the group has not, or that is another's")
+                raise PayloadError("consumer's entry is not pending in its group or has another owner")
             pending[number] = StreamPending(number, consumer, *delivered[number])
     for _ in range(reader.length() if form >= REFUSED else 0):
         number = int.from_bytes(reader.take(ID_BYTES), "big")
         if number in pending or number not in delivered:
-            raise PayloadError("an entry that was given back is another's, or is not pending")
-        # For XAUTOCLAIM to find, since here an entry has a consumer as long as it is pending.
+            raise PayloadError("released stream entry is not pending or still has an owner")
+        # Every pending entry needs an owner here. The placeholder lets XAUTOCLAIM find it.
         pending[number] = StreamPending(number, NOBODY, 0, delivered[number][1])
         seen_ms.setdefault(NOBODY, 0)
     if len(pending) != len(delivered):
@@ -152,7 +152,7 @@ def _read_group(reader: Reader, name: bytes, last_id: int, entries_read: int | N
 
 
 def _pass_over_producers(reader: Reader) -> None:
-    """Skip the record of what producers have sent lately, by which Redis recognizes duplicates."""
+    """Skip the producer state that Redis uses to deduplicate entries."""
     reader.length(), reader.length()
     for _ in range(reader.length()):
         reader.string()
@@ -178,7 +178,7 @@ def _signed(number: int) -> int:
 
 
 def write(content: StreamContent) -> bytes:
-    """A stream as Redis 7.0 writes it, without the type's byte."""
+    """Encode a stream in the format of Redis 7.0, without the type byte."""
     nodes = content.nodes
     parts = [length(len(nodes))]
     for node in nodes:

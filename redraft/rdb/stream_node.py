@@ -1,16 +1,16 @@
-"""A node of a stream: entries in a listpack, as differences from the node's first (Redis: t_stream.c).
+"""Stream nodes: a listpack of entries, delta-encoded against the first (Redis: t_stream.c).
 
 ```
-once            count of entries, of deleted ones; count of fields, the fields; 0
-for each entry  flags: 1 deleted, 2 it has the node's fields
-                its id less the node's: milliseconds, sequence
-                without flag 2: count of fields
-                the values, without flag 2 each after its field
-                count of all these, for whoever walks backwards
+header      live count, deleted count, field count, field names, 0
+each entry  flags: 1 deleted, 2 same fields as the header
+            ID delta: milliseconds, sequence
+            without flag 2: field count
+            values; without flag 2, each preceded by its field name
+            number of elements above, for reverse iteration
 ```
 
-Of a deleted entry redraft keeps the place only. It is written as an entry without fields: at the end if it was the
-node's last entry, otherwise before all others.
+redraft does not keep the contents of deleted entries. Each is written as a tombstone without fields: at the end if it
+was the node's last entry, otherwise at the start.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ DELETED = 1
 SAME_FIELDS = 2
 
 _SMALL = {b"%d" % number: number for number in range(4096)}
-"""Nearly all numbers of a node."""
+"""Lookup table for small integers, which are most of the numbers in a node."""
 _MASK64 = (1 << 64) - 1
-_DAMAGED = "a stream's node has other entries than it tells"
+_DAMAGED = "stream node entries do not match their declared counts"
 
 
 def read(first: int, data: bytes) -> StreamNode:
-    """The node that began with the id `first`. Raises PayloadError."""
+    """Decode the node whose base ID is `first`. Raises PayloadError."""
     cells = listpack.read(data)
     count, deleted, width = _number(cells, 0), _number(cells, 1), _number(cells, 2)
     at = 4 + width
@@ -68,9 +68,9 @@ def read(first: int, data: bytes) -> StreamNode:
         elif fields and (number > last or not entries):
             entries.append((number, tuple(fields)))
         else:
-            raise PayloadError("a stream's entries are out of order, or empty")
+            raise PayloadError("stream entries are out of order or empty")
         if number < last:
-            raise PayloadError("a stream's entries are out of order")
+            raise PayloadError("stream entries are out of order")
         last = number
     if (len(entries), gone) != (count, deleted):
         raise PayloadError(_DAMAGED)
@@ -78,7 +78,7 @@ def read(first: int, data: bytes) -> StreamNode:
 
 
 def write(node: StreamNode) -> bytes:
-    """The node's listpack."""
+    """Encode a node as a listpack."""
     integer, element = listpack.integer, listpack.element
     cells = [integer(len(node.entries)), integer(node.deleted), integer(len(node.names))]
     cells += map(element, node.names)
@@ -106,7 +106,7 @@ def _differences(node: StreamNode, number: int) -> tuple[bytes, bytes]:
 
 
 def _signed(difference: int) -> bytes:
-    """A difference; it wraps round as a signed 64-bit integer."""
+    """Encode a delta, wrapped to a signed 64-bit integer."""
     return listpack.integer((difference + (1 << 63) & _MASK64) - (1 << 63))
 
 
@@ -116,10 +116,10 @@ def _sum(first: int, milliseconds: int, sequence: int) -> int:
 
 def _number(cells: list[bytes], at: int) -> int:
     if at >= len(cells):
-        raise PayloadError("a stream's node ends early")
+        raise PayloadError("truncated stream node")
     number = _SMALL.get(cells[at])
     if number is None:
         number = parse_int64(cells[at])
     if number is None:
-        raise PayloadError("a stream's node has no number where one must be")
+        raise PayloadError("expected an integer in a stream node")
     return number

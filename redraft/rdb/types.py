@@ -1,4 +1,4 @@
-"""The byte that a value begins with: its type and encoding in one (Redis: rdb.h)."""
+"""RDB type bytes, which identify a value's type and encoding (Redis: rdb.h)."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ ZSET_LISTPACK = 17
 LIST_QUICKLIST_2 = 18
 STREAM_LISTPACKS_2 = 19
 
-# Of Redis 7.2 to 8.8: they stand in files, and in no payload of 7.0.
+# Added in Redis 7.2 to 8.8. Valid in files, but not in 7.0 payloads.
 SET_LISTPACK = 20
 STREAM_LISTPACKS_3 = 21
 HASH_OF_VALKEY = 22
-"""A hash of Valkey 9: each field is followed by its value and its time, -1 where it has none."""
+"""A Valkey 9 hash: each field is followed by its value and its expiry time, or -1."""
 HASH_WITH_TIMES = 24
 HASH_LISTPACK_WITH_TIMES = 25
 STREAM_LISTPACKS_4 = 26
@@ -36,12 +36,12 @@ MODULE_2 = 7
 ARRAY = 28
 
 FIRST_NAMED_SCORE = 253
-"""From here on the length of a score stands for a score: not a number, infinity, its negative."""
+"""Score lengths 253, 254 and 255 encode NaN, +inf and -inf."""
 
 NODE_PLAIN = 1
-"""A quicklist's node that is one long string."""
+"""A quicklist node that holds one large string."""
 NODE_PACKED = 2
-"""A quicklist's node that is a listpack."""
+"""A quicklist node that holds a listpack."""
 
 NAMES = {
     **dict.fromkeys((STRING,), "string"),
@@ -53,4 +53,4 @@ NAMES = {
     **dict.fromkeys((STREAM_LISTPACKS, STREAM_LISTPACKS_2, STREAM_LISTPACKS_3), "stream"),
     **dict.fromkeys((STREAM_LISTPACKS_4, STREAM_LISTPACKS_5), "stream"),
 }
-"""What TYPE answers for each type."""
+"""The TYPE reply for each type byte."""

@@ -1,4 +1,4 @@
-"""Writing lengths and strings, as `rdb.reader` shows them. Strings are never packed: Redis takes them as they are."""
+"""Encodes lengths and strings (see `rdb.reader`). Strings are never compressed; Redis does not require it."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _SHORT = [bytes((size,)) for size in range(1 << 6)]
 
 
 def length(number: int) -> bytes:
-    """A length, or any other number of 64 bits without a sign."""
+    """Length-encode an unsigned 64-bit integer."""
     if number < 1 << 6:
         return bytes((number,))
     if number < 1 << 14:
@@ -22,7 +22,7 @@ def length(number: int) -> bytes:
 
 
 def string(data: bytes) -> bytes:
-    """A string: as an integer if it is one of at most 32 bits."""
+    """Encode a string, using the integer encoding if it is a 32-bit integer."""
     size = len(data)
     if 0 < size <= _INTEGER_TEXT_MAX and data[0] < 0x3A:
         number = parse_int64(data)

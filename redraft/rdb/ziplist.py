@@ -1,16 +1,16 @@
-"""Ziplists, which listpacks took the place of in Redis 7.0: still read, since older servers send them (ziplist.c).
+"""Ziplists, replaced by listpacks in Redis 7.0. Decoded for data from older servers (ziplist.c).
 
 ```
-4 bytes     bytes of the whole, little endian
-4 bytes     where the last entry begins
+4 bytes     total size, little endian
+4 bytes     offset of the last entry
 2 bytes     count of entries; 65535: unknown
-entries     length of the entry before, the type and length of this one, data
+entries     length of the previous entry, the type and length of this one, data
 1 byte      0xff
 ```
 
-The length before is one byte, or 0xfe and four. Types:
+The previous entry's length takes one byte, or 0xfe plus four bytes. Types:
 
-| head | what | data |
+| header | type | data |
 |---|---|---|
 | `00xxxxxx` | a string of up to 63 bytes | the string |
 | `01xxxxxx` | a string of up to 16383 bytes | 1 byte: low bits of the length; the string |
@@ -33,13 +33,13 @@ _INTEGER_BYTES = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}
 
 
 def read(data: bytes) -> list[bytes]:
-    """The entries. Raises PayloadError."""
+    """Decode a ziplist into its entries. Raises PayloadError."""
     end = len(data) - 1
     if end < HEADER_BYTES or data[end] != 0xFF:
-        raise PayloadError("a ziplist has no end")
+        raise PayloadError("ziplist terminator is missing")
     size, last, count = _HEADER.unpack_from(data)
     if size != len(data):
-        raise PayloadError("a ziplist is of another size than it tells")
+        raise PayloadError("ziplist size does not match its header")
     entries: list[bytes] = []
     at = begun = HEADER_BYTES
     length_before = 0
@@ -49,24 +49,24 @@ def read(data: bytes) -> list[bytes]:
             told = data[at]
             at += 1
             if told == 0xFF:
-                raise PayloadError("a ziplist ends early")
+                raise PayloadError("unexpected ziplist terminator")
             if told == 0xFE:
                 told = int.from_bytes(data[at : at + 4], "little")
                 at += 4
             if told != length_before:
-                raise PayloadError("a ziplist cannot be walked backwards")
+                raise PayloadError("invalid previous-entry length in a ziplist")
             entry, at = _entry(data, at)
             entries.append(entry)
             length_before = at - begun
     except IndexError:
-        raise PayloadError("a ziplist ends inside an entry") from None
+        raise PayloadError("truncated ziplist entry") from None
     if at != end or last != begun or count not in (len(entries), COUNT_UNKNOWN):
-        raise PayloadError("a ziplist has other entries than it tells")
+        raise PayloadError("ziplist entries do not match its header")
     return entries
 
 
 def _entry(data: bytes, at: int) -> tuple[bytes, int]:
-    """The string or integer that begins at `at`, and where it ends."""
+    """Decode the entry at `at`. Returns it and the offset after it."""
     head = data[at]
     at += 1
     if head < 0xC0:
@@ -79,11 +79,11 @@ def _entry(data: bytes, at: int) -> tuple[bytes, int]:
             size = int.from_bytes(data[at : at + 4], "big")
             at += 4
         else:
-            raise PayloadError("a ziplist has an entry of an unknown type")
+            raise PayloadError("unknown ziplist entry type")
         return data[at : at + size], at + size
     if 0xF1 <= head <= 0xFD:
         return b"%d" % (head - 0xF1), at
     width = _INTEGER_BYTES.get(head)
     if width is None:
-        raise PayloadError("a ziplist has an entry of an unknown type")
+        raise PayloadError("unknown ziplist entry type")
     return b"%d" % int.from_bytes(data[at : at + width], "little", signed=True), at + width

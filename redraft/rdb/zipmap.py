@@ -1,9 +1,9 @@
-"""Zipmaps, in which Redis held small hashes before 2.6: read, never written (zipmap.c).
+"""Decodes zipmaps, the encoding of small hashes before Redis 2.6 (zipmap.c).
 
 ```
 1 byte      count of fields; 254 or more: unknown
-fields      the field's length and the field; the value's length, one byte that counts the bytes free after it, the
-            value, and these bytes
+fields      the field's length and the field; the value's length, one byte that counts its padding, the
+            value, and the padding
 1 byte      0xff
 ```
 
@@ -18,10 +18,10 @@ COUNT_UNKNOWN = 254
 
 
 def read(data: bytes) -> list[bytes]:
-    """Fields and values, in turn. Raises PayloadError."""
+    """Decode a zipmap into alternating fields and values. Raises PayloadError."""
     end = len(data) - 1
     if end < 1 or data[end] != 0xFF:
-        raise PayloadError("a zipmap has no end")
+        raise PayloadError("zipmap terminator is missing")
     strings: list[bytes] = []
     at = 1
     try:
@@ -29,7 +29,7 @@ def read(data: bytes) -> list[bytes]:
             size = data[at]
             at += 1
             if size == 0xFF:
-                raise PayloadError("a zipmap ends early")
+                raise PayloadError("unexpected zipmap terminator")
             if size == 0xFE:
                 size = int.from_bytes(data[at : at + 4], "little")
                 at += 4
@@ -40,7 +40,7 @@ def read(data: bytes) -> list[bytes]:
             strings.append(data[at : at + size])
             at += size + free
     except IndexError:
-        raise PayloadError("a zipmap ends inside a field") from None
+        raise PayloadError("truncated zipmap field") from None
     if at != end or len(strings) % 2 or (data[0] < COUNT_UNKNOWN and 2 * data[0] != len(strings)):
-        raise PayloadError("a zipmap has other fields than it tells")
+        raise PayloadError("zipmap fields do not match its header")
     return strings

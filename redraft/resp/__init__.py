@@ -1,4 +1,4 @@
-"""The protocol, pure: requests parsed (RESP arrays and inline), replies encoded (RESP2 and RESP3).
+"""The Redis protocol: request parsing (RESP arrays and inline commands) and reply encoding (RESP2 and RESP3).
 
-Here may not live: sockets, commands, sessions.
+This package does no I/O and does not depend on commands or sessions.
 """

@@ -21,7 +21,7 @@ UNMETERED_BYTES = 1 << 20
 SMALL_REPLY_BYTES = 256
 """A reply up to this size is proportional to its request and is never refused."""
 GUARANTEED_BYTES = 64 << 10
-"""What each client may be owed even after others have used up the node's budget."""
+"""Pending reply bytes allowed per client even when the node's budget is exhausted."""
 
 TOO_LARGE = "OOM the reply does not fit in this node's memory: request less data at a time"
 TOO_LARGE_AFTER_WRITE = "ERR the command was executed, but its reply does not fit in this node's memory"
@@ -72,8 +72,8 @@ class ReplyBudget:
         owed: Callable[[object], int] = lambda _: 0,
         held: Callable[[], int] = lambda: 0,
     ) -> None:
-        """`limit` returns how many bytes one client may be owed, and `owed` how many a client is owed already.
-        `held` returns the size of all replies that are kept until the rest of their request is done."""
+        """`limit` returns the per-client limit on pending reply bytes, and `owed` a client's current pending bytes.
+        `held` returns the size of all replies buffered until the rest of their request completes."""
         self._held = held
         self._limit = limit
         self._owed = owed
@@ -81,13 +81,13 @@ class ReplyBudget:
         self.reset()
 
     def reset(self) -> None:
-        """Begin a tick."""
+        """Reset the budget at the start of a tick."""
         self.unmetered_bytes = UNMETERED_BYTES
         self._total_bytes = self._limit_bytes = 0
         self._charged.clear()
 
     def limit_bytes(self) -> int:
-        """How many bytes one client may be owed in this tick."""
+        """Return this tick's per-client limit on pending reply bytes."""
         self._limit_bytes = self._limit_bytes or self._limit()
         return self._limit_bytes
 
@@ -101,7 +101,7 @@ class ReplyBudget:
         return self.unmetered_bytes >= 0 or self.charge(owner, size)
 
     def charge(self, owner: object, size: int) -> bool:
-        """Charge a reply to its client if it fits. All clients together get half as much again as one."""
+        """Charge a reply to its client if it fits. The total for all clients is 1.5 times the per-client limit."""
         limit = self.limit_bytes()
         if size <= SMALL_REPLY_BYTES or limit == UNLIMITED:
             return True

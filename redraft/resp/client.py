@@ -1,4 +1,4 @@
-"""Replies as a client reads them: what nodes and `redraft` say to each other is ordinary RESP."""
+"""Client-side RESP reply parsing, used by nodes and the CLI."""
 
 from __future__ import annotations
 
@@ -7,25 +7,25 @@ from typing import Any
 import hiredis
 
 NOTHING: Any = object()
-"""There is no whole reply yet."""
+"""Sentinel: no complete reply is available yet."""
 
 
 class ErrorReply(Exception):
-    """An error that the server has answered with."""
+    """An error reply from the server."""
 
 
 class BadReplyError(Exception):
-    """What came is not RESP."""
+    """The received data is not valid RESP."""
 
 
 class ReplyReader:
-    """Bytes to replies; errors are `ErrorReply` values."""
+    """Incremental reply parser. Error replies are returned as `ErrorReply` values."""
 
     def __init__(self) -> None:
         self._reader = hiredis.Reader(replyError=ErrorReply, protocolError=BadReplyError, notEnoughData=NOTHING)
 
     def feed(self, data: bytes) -> None:
-        """Bytes have come."""
+        """Buffer received bytes."""
         self._reader.feed(data)
 
     def next(self) -> Any:

@@ -1,6 +1,6 @@
-"""An encoded array taken apart into its elements, each as it stands: for whoever puts it together anew.
+"""Splits encoded replies without decoding them, so that they can be recombined.
 
-Only a node's own replies are taken apart here, so what is no reply is a `ValueError` and no more is said of it.
+The input always comes from a redraft node, so malformed data simply raises `ValueError`.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ import re
 _LINES = frozenset(b"+-:#,(_")
 _STRINGS = frozenset(b"$=!")
 _AGGREGATES = {ord("*"): 1, ord("~"): 1, ord(">"): 1, ord("%"): 2}
-"""For each kind of aggregate, how many elements follow for each one that its header counts."""
+"""Elements per unit of the header count, by aggregate type."""
 SHORT_BYTES = 200
-"""Replies that are longer on average are found by their sizes, since a search would look at each of their bytes."""
+"""Above this average size, replies are split by their length headers, since a regex would scan every byte."""
 _PLAIN_STRING = re.compile(rb"\$-1\r\n|_\r\n|\$[0-9]+\r\n(?![-+:#,(_$=!*~>%])[^\r]*\r\n")
-"""A null, or a string that holds no line end and does not begin as a reply does. So no match reaches into the next
-reply, and if the matches cover some replies and are as many, they are those replies."""
+"""Matches a null, or a bulk string that has no CR and does not start with a RESP type byte. No match can extend into
+the next reply, so if n matches cover n replies, they are exactly those replies."""
 
 
 def is_array(data: bytes) -> bool:
@@ -24,18 +24,18 @@ def is_array(data: bytes) -> bool:
 
 
 def elements(data: bytes) -> list[bytes]:
-    """The elements of an array; O(n), n with all that they hold. Raises ValueError."""
+    """Split an encoded array into its elements, in time linear in their nested size. Raises ValueError."""
     if not is_array(data):
-        raise ValueError("no array")
+        raise ValueError("reply is not an array")
     line_end = data.index(b"\r\n")
     found = replies(data, line_end + 2)
     if len(found) != int(data[1:line_end]):
-        raise ValueError("the array has not as many elements as it says")
+        raise ValueError("array length does not match its header")
     return found
 
 
 def replies(data: bytes, at: int = 0) -> list[bytes]:
-    """Replies that stand behind each other, from a place on; O(n), as above. Raises ValueError."""
+    """Split concatenated replies, starting at offset `at`, in linear time. Raises ValueError."""
     found = []
     while at < len(data):
         end = _end(data, at)
@@ -50,12 +50,12 @@ def so_many(data: bytes, count: int) -> list[bytes]:
         return lines  # every reply has at least one line, so here each has just one
     found = replies(data)
     if len(found) != count:
-        raise ValueError(f"{len(found)} replies in place of {count}")
+        raise ValueError(f"got {len(found)} replies, expected {count}")
     return found
 
 
 def so_many_values(data: bytes, count: int) -> list[bytes]:
-    """As `so_many`, and faster where the replies are short strings and nulls. Their sizes are not checked."""
+    """Like `so_many`, but faster for short strings and nulls, whose length headers it does not check."""
     if 1 < count > len(data) // SHORT_BYTES:
         strings: list[bytes] = _PLAIN_STRING.findall(data)
         if len(strings) == count and sum(map(len, strings)) == len(data):
@@ -64,12 +64,12 @@ def so_many_values(data: bytes, count: int) -> list[bytes]:
 
 
 def array(parts: list[bytes]) -> bytes:
-    """The array of encoded elements."""
+    """Build an array reply from encoded elements."""
     return b"*%d\r\n%b" % (len(parts), b"".join(parts))
 
 
 def _end(data: bytes, at: int) -> int:
-    """Where the reply ends that begins at a place."""
+    """Return the end offset of the reply that starts at `at`."""
     left = 1
     while left:
         line_end = data.index(b"\r\n", at)
@@ -84,7 +84,7 @@ def _end(data: bytes, at: int) -> int:
         elif kind in _LINES:
             at = line_end + 2
         else:
-            raise ValueError(f"a reply that begins with {kind}")
+            raise ValueError(f"invalid reply type byte {kind}")
     if at > len(data):
-        raise ValueError("a reply that has no end")
+        raise ValueError("truncated reply")
     return at

@@ -1,7 +1,7 @@
-"""Reply values to bytes, for RESP2 and RESP3 (see `resp.reply` for the table).
+"""Encodes reply values as RESP2 or RESP3 (`resp.reply` has the mapping).
 
-The hot path is four exact types: bytes, int, None and Status; everything else goes through a table by type. A reply's
-elements are appended to one list and joined once, so that a long array costs one copy of its bytes.
+bytes, int, None and Status take a fast path; other types are dispatched through a table. Fragments are collected in one
+list and joined once, so a long array is copied only once.
 """
 
 from __future__ import annotations
@@ -38,12 +38,12 @@ _SMALL_INTS = [b":%d\r\n" % n for n in range(1024)]
 _BULK_HEADERS = [b"$%d\r\n" % n for n in range(1024)]
 
 MANY_STRINGS = 16
-"""For an array of this many elements or more it pays to check whether all are strings: hiredis packs those as it packs
-a request. If all have one length, as ids and numbers often do, joining them takes half of that time again."""
+"""Minimum array length at which checking for all-string elements pays off. hiredis encodes such arrays; if the strings
+have equal lengths, as IDs often do, a plain join is twice as fast again."""
 
 
 def encode(value: Any, protocol: int) -> bytes:
-    """A whole reply. `protocol` is 2 or 3. Raises TypeError for what is no reply value."""
+    """Encode one reply. `protocol` is 2 or 3. Raises TypeError for an unsupported type."""
     kind = type(value)
     if kind is bytes:
         return b"$%d\r\n%b\r\n" % (len(value), value)
@@ -63,13 +63,13 @@ def encode(value: Any, protocol: int) -> bytes:
 
 
 def encode_all(values: list[Any], protocol: int) -> bytes:
-    """Several whole replies. A run of writes is mostly answered with OK or with numbers; one of reads has strings."""
+    """Encode and concatenate replies, with fast paths for runs of OK, strings, integers or errors."""
     if len(values) == 1:
         return encode(values[0], protocol)
     if values[0] is OK and values[-1] is OK and values.count(OK) == len(values):
         return ENCODED_OK * len(values)
     if type(values[0]) is bytes and list(map(type, values)).count(bytes) == len(values):
-        packed: bytes = hiredis.pack_command(tuple(values))  # an array of them: without its header they are replies
+        packed: bytes = hiredis.pack_command(tuple(values))  # an array; its header is stripped below
         return packed[packed.index(b"\n") + 1 :]
     if type(values[0]) is int and list(map(type, values)).count(int) == len(values):
         return b":%d\r\n" * len(values) % tuple(values)
@@ -79,7 +79,7 @@ def encode_all(values: list[Any], protocol: int) -> bytes:
 
 
 def encode_errors(texts: list[str]) -> bytes:
-    """Several error replies, given by their texts; at least one."""
+    """Encode and concatenate one or more error replies."""
     whole = "".join(texts)
     if "\r" in whole or "\n" in whole:
         return b"".join([encode_error(text) for text in texts])
@@ -87,7 +87,7 @@ def encode_errors(texts: list[str]) -> bytes:
 
 
 def encode_each(values: list[Any], protocol: int) -> list[bytes]:
-    """Several whole replies, each by itself."""
+    """Encode each reply separately."""
     null = _NULL[protocol]
     return [
         b"$%d\r\n%b\r\n" % (len(value), value) if type(value) is bytes
@@ -98,7 +98,7 @@ def encode_each(values: list[Any], protocol: int) -> list[bytes]:
 
 
 def encode_into(out: list[bytes], value: Any, protocol: int) -> None:
-    """Append a reply's bytes to `out`, in pieces."""
+    """Append the encoded fragments of a reply to `out`."""
     kind = type(value)
     if kind is bytes:
         size = len(value)
@@ -117,7 +117,7 @@ def encode_into(out: list[bytes], value: Any, protocol: int) -> None:
                     encoder = candidate
                     break
             else:
-                raise TypeError(f"{kind.__name__} is no reply value")
+                raise TypeError(f"cannot encode {kind.__name__} as a reply")
         encoder(out, value, protocol)
 
 
@@ -129,14 +129,14 @@ def _sequence(out: list[bytes], sign: bytes, values: Any, protocol: int) -> None
             sizes = set(map(len, values))
             if len(sizes) == 1 and (size := sizes.pop()) < 1024:
                 header = headers[size]
-                # `join` raises TypeError at the first element that is no string, such as a nested array.
+                # `join` raises TypeError at the first non-string element, such as a nested array.
                 out += (b"%b%d\r\n%b" % (sign, count, header), (b"\r\n" + header).join(values), b"\r\n")
                 return
             if sign == b"*" and list(map(type, values)).count(bytes) == count:
                 out.append(hiredis.pack_command(tuple(values)))
                 return
         except TypeError:
-            pass  # not only strings
+            pass  # mixed element types
     out.append(b"%b%d\r\n" % (sign, count))
     for value in values:
         if type(value) is bytes:
@@ -147,7 +147,7 @@ def _sequence(out: list[bytes], sign: bytes, values: Any, protocol: int) -> None
 
 
 def format_double(number: float) -> bytes:
-    """A double as Redis 7.0 shows it: 17 significant digits at most, no exponent for whole numbers that fit."""
+    """Format a double like Redis 7.0: up to 17 significant digits, and no exponent for integers that fit."""
     if math.isinf(number):
         return b"inf" if number > 0 else b"-inf"
     if math.isnan(number):
@@ -166,7 +166,7 @@ def _error(out: list[bytes], value: CommandError, protocol: int) -> None:
 
 
 def encode_error(text: str) -> bytes:
-    """An error reply, given by its text."""
+    """Encode an error reply, replacing line breaks with spaces."""
     return b"-%b\r\n" % text.replace("\r", " ").replace("\n", " ").encode("latin-1", "replace")
 
 

@@ -1,25 +1,21 @@
-"""The request parser: hiredis where it agrees with Redis, the strict parser everywhere else.
+r"""The request parser: hiredis where it agrees with Redis, and the strict parser otherwise.
 
-Theory. `resp.strict` defines what a request means; hiredis parses the same at C speed, but accepts more (`+OK` or `:5`
-inside a request, RESP3's types between requests), waits where Redis refuses (`$600000000`), and reserves memory for as
-many elements as a header announces. So:
+`resp.strict` is the reference. hiredis is much faster, but it accepts more (`+OK` or `:5` inside a request, RESP3 types
+between requests), waits where Redis fails (`$600000000`), and preallocates every element that a header declares. So:
 
-* a small chunk that holds one command is cut at line ends; if every header tells the size of the piece behind it
-  (packing the pieces gives the same bytes), that was it;
-* a chunk goes to hiredis only when nothing is pending, it begins with `*`, it is too short to hold an argument over the
-  limit, and its headers do not announce too many elements (`_announces_too_much`, a search at C speed); before AUTH,
-  only if it is harmless besides (`_is_harmless`);
-* what hiredis returns is believed if no argument has a carriage return, a `$` or a `*` in it (so that wherever
-  `\\r\\n$` and `\\r\\n*` stand, a header begins), and the chunk holds one `\\r\\n$` for each argument and one
-  `\\r\\n*` for each command after the first: then all were arrays of bulk strings. Where a command is left unfinished,
-  the same is asked of what stands before the last `\\r\\n*`, and that the last argument ends there;
-* otherwise (XADD's `*` is such an argument) packing the finished ones again tells whether they were canonical, and
-  where they end;
-* the tail goes to the strict parser, which finishes that command when more has come and applies every limit; what
-  stands behind that command is a chunk as any other;
-* what is not believed is parsed again, by the strict parser.
+* A small chunk with one command is split at CRLF, and accepted if every length header matches its argument.
+* A chunk goes to hiredis only if no input is pending, it starts with `*`, it is too short for an oversized argument,
+  and it does not declare too many elements (`_announces_too_much`). Before AUTH it must also pass `_is_harmless`.
+* The hiredis result is trusted if no argument contains CR, `$` or `*` (so every `\r\n$` and `\r\n*` starts a header),
+  and the chunk has one `\r\n$` per argument and one `\r\n*` per command after the first. All commands were then arrays
+  of bulk strings. If the last command is incomplete, the check covers the bytes before the last `\r\n*`, where the
+  preceding argument must end.
+* Otherwise (for example with XADD's `*`), the complete commands are re-encoded to verify them and find their end.
+* An incomplete tail goes to the strict parser, which finishes that command and enforces all limits. The bytes after it
+  are treated as a new chunk.
+* A result that fails verification is parsed again by the strict parser.
 
-Invariant (tested): any bytes in any chunks give the same commands and the same error as the strict parser alone.
+Invariant (tested): any input, however it is chunked, yields the same commands and error as the strict parser alone.
 """
 
 from __future__ import annotations
@@ -34,26 +30,26 @@ import hiredis
 from redraft.resp.strict import UNAUTHENTICATED_BULK_MAX, ProtocolError, StrictParser
 
 MOST_ANNOUNCED = 100_000
-"""The headers of a chunk that announce a thousand elements or more must together stay below this."""
+"""Limit on the elements declared in a chunk passed to hiredis, summed over headers of 1,000 or more."""
 _LARGE_HEADER = re.compile(rb"\*([0-9]{4,19})\r")
 _LONG_HEADER = re.compile(rb"\*[0-9]{2}")
 _LARGE_REPLY_HEADER = re.compile(rb"[~>%|]([0-9]{4,19})\r")
-"""RESP3's sets, pushes, maps and attributes. This search is slow, so fast ones (memchr) ask first if there is any."""
+"""Large RESP3 set, push, map and attribute headers. This search is slow, so memchr checks run first."""
 SINGLE_BYTES = 1024
 SINGLE_ARGUMENTS = 31
-"""A chunk up to this size may be one command: cutting it at line ends and packing it again takes half of what hiredis
-and the checks behind it take, and is right whenever the same bytes come out."""
+"""Limits of the single-command fast path. Splitting at CRLF and re-encoding takes half the time of hiredis plus
+verification, and is correct whenever it reproduces the input."""
 _COUNTS = {b"*%d" % count: count for count in range(1, SINGLE_ARGUMENTS + 1)}
 _SIZES = [b"$%d" % size for size in range(SINGLE_BYTES + 1)]
-"""The header of an argument, by its size. For two to four arguments, comparing is twice as fast as packing."""
+"""Bulk string headers by length. For two to four arguments, comparing these is twice as fast as re-encoding."""
 LETS_IN = (b"AUTH", b"HELLO")
-"""Commands after which a client may be authenticated."""
+"""Commands that can authenticate a client."""
 _NOTHING = object()
 _pack = cast(Callable[[tuple[bytes, ...]], bytes], hiredis.pack_command)
 
 
 def pack_large(command: Sequence[bytes]) -> bytes:
-    """A command as a RESP array, in a third of the time that hiredis takes for large arguments."""
+    """Encode a command as a RESP array. Three times as fast as hiredis for large arguments."""
     pieces = [b"\r\n"] * (3 * len(command))
     pieces[::3] = [b"$%d\r\n" % len(each) for each in command]
     pieces[1::3] = command
@@ -61,7 +57,7 @@ def pack_large(command: Sequence[bytes]) -> bytes:
 
 
 def _announces_too_much(data: bytes) -> bool:
-    """Whether hiredis might reserve much memory for elements that a chunk only announces. Headers may be nested."""
+    """Whether the chunk's headers, possibly nested, could make hiredis preallocate too much memory."""
     counts = _LARGE_HEADER.findall(data)
     if b"~" in data or b">" in data or b"%" in data or b"|" in data:
         counts += _LARGE_REPLY_HEADER.findall(data)
@@ -69,8 +65,8 @@ def _announces_too_much(data: bytes) -> bool:
 
 
 def _is_harmless(data: bytes) -> bool:
-    """Whether a chunk means the same before AUTH as after it, and has hiredis reserve room for nine elements at most:
-    nothing in it can exceed the limits of a client that has not authenticated, or authenticate it."""
+    """Whether hiredis can safely parse a chunk from an unauthenticated client: it cannot exceed the pre-AUTH limits,
+    authenticate the client, or declare more than nine elements in a header."""
     if len(data) > UNAUTHENTICATED_BULK_MAX or _LONG_HEADER.search(data):
         return False
     upper = data.upper()
@@ -78,7 +74,7 @@ def _is_harmless(data: bytes) -> bool:
 
 
 class Limits:
-    """What a parser refuses. Sizes in bytes."""
+    """Request size limits, in bytes."""
 
     __slots__ = ("authenticated", "max_bulk_bytes", "query_buffer_limit")
 
@@ -123,32 +119,32 @@ class RequestParser:
         self._single_bytes = min(SINGLE_BYTES, limits.max_bulk_bytes)
         self.query_buffer_limit = limits.query_buffer_limit
         self.error: ProtocolError | None = None
-        """Set once the client broke the protocol; nothing is accepted after it."""
+        """The first protocol error. No further input is accepted once it is set."""
         self._clear = limits.authenticated
-        """Whether nothing is pending, the client is authenticated and has made no mistake."""
+        """Whether the fast path applies: authenticated, no pending input and no protocol error."""
         self.waiting = False
-        """Whether parsing has stopped behind AUTH or HELLO, since the limits for what follows depend on its outcome.
-        The caller sets `authenticated`, and goes on with `feed(b"")`."""
+        """Whether parsing is paused after AUTH or HELLO, whose result determines the limits for what follows. The
+        caller sets `authenticated` and resumes with `feed(b"")`."""
         self.packed: bytes | None = None
-        """The commands that `feed` returned last, in canonical RESP, if those bytes were at hand; otherwise None."""
+        """The canonical RESP encoding of the last `feed` result if readily available, otherwise None."""
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes held of a command that is not complete."""
+        """The buffered size of the incomplete command."""
         return self._strict.pending_bytes
 
     @property
     def wanted_bytes(self) -> int:
-        """Bytes that the argument under way still lacks; 0 where none is."""
+        """Bytes still missing from the current argument, or 0 between arguments."""
         return self._strict.wanted_bytes
 
     def idle(self) -> bool:
-        """Whether nothing is held of a command that is not complete."""
+        """Whether no incomplete command is buffered."""
         return self._strict.idle()
 
     @property
     def authenticated(self) -> bool:
-        """Whether the client may send commands of any size."""
+        """Whether the stricter limits for unauthenticated clients are lifted."""
         return self._authenticated
 
     @authenticated.setter
@@ -157,8 +153,7 @@ class RequestParser:
         self._look()
 
     def feed(self, data: bytes) -> list[list[bytes]]:
-        """The commands that `data` completes. When the client breaks the protocol, `error` is set and the commands
-        before are returned."""
+        """Return the commands that `data` completes. On a protocol error, set `error` and return the preceding ones."""
         if self._clear and len(data) <= self._single_bytes and data.rfind(b"*") == 0:
             # One small command, as a client without pipelining sends it.
             sizes = _SIZES
@@ -188,7 +183,7 @@ class RequestParser:
         return commands
 
     def _go_on(self, data: bytes) -> list[list[bytes]]:
-        """Go on with the command that is under way, and then with what stands behind it."""
+        """Resume the incomplete command, then parse the bytes after it."""
         self._strict.feed(data)
         try:
             command = self._strict.next(self._authenticated)
@@ -209,7 +204,7 @@ class RequestParser:
         return [command, *commands]
 
     def _feed_chunk(self, data: bytes) -> list[list[bytes]]:
-        """What `data` completes where no command is under way."""
+        """Parse a chunk that starts at a command boundary."""
         strict = self._strict
         if (
             data[:1] == b"*"
@@ -233,7 +228,7 @@ class RequestParser:
             commands, unfinished = self._read_each(data)
         try:
             arguments = b"".join(chain.from_iterable(commands))
-            # Where the tail begins, if it is a command.
+            # The start of the incomplete command, if any.
             end = data.rfind(b"\r\n*") + 2 if unfinished else len(data)
             last = commands[-1] if commands else []
             believed = (
@@ -264,8 +259,8 @@ class RequestParser:
         return commands
 
     def _read_whole(self, data: bytes) -> list[list[bytes]] | None:
-        """All commands of a chunk that ends with one, read as an array of them: a third less time than one by one. None
-        if the count of headers in the chunk turns out not to be the count of commands."""
+        """Parse a chunk of complete commands as one nested array, which saves a third of the time. Returns None if the
+        number of array headers differs from the number of commands."""
         reader = self._reader
         try:
             reader.feed(b"*%d\r\n" % (data.count(b"\r\n*") + 1))
@@ -279,7 +274,7 @@ class RequestParser:
         return None
 
     def _read_each(self, data: bytes) -> tuple[list[list[bytes]], bool]:
-        """The commands that are whole, and whether there is more behind them."""
+        """Return the complete commands, and whether unparsed input remains."""
         reader = self._reader
         commands: list[list[bytes]] = []
         add = commands.append
@@ -291,7 +286,7 @@ class RequestParser:
             while command is not _NOTHING:
                 add(command)
                 command = gets()
-            # hiredis does not say whether it is inside a command: an empty one comes back at once only if it is not.
+            # hiredis does not expose its state. An empty array parses immediately only at a command boundary.
             reader.feed(b"*0\r\n")
             unfinished = gets() != []
         except (hiredis.ProtocolError, TypeError):

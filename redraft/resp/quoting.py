@@ -1,4 +1,4 @@
-"""Bytes in quotes, as redis-cli and MONITOR show them (Redis: sds.c, sdscatrepr)."""
+"""Quotes byte strings like redis-cli and MONITOR (Redis: sds.c, sdscatrepr)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ _SHOWN = [_NAMED.get(chr(byte)) or (chr(byte) if 32 <= byte < 127 else f"\\x{byt
 
 
 def quoted(data: bytes) -> str:
-    """Printable ASCII as it is, everything else escaped; in double quotes.
+    """Double-quote `data`, escaping everything except printable ASCII.
 
     >>> print(quoted(b'a "b"\\n\\xff'))
     "a \\"b\\"\\n\\xff"

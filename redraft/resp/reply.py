@@ -1,4 +1,4 @@
-"""Reply values: what handlers return, before anybody has decided how to encode them.
+"""The protocol-independent reply values that command handlers return, and their encodings.
 
 | value | RESP2 | RESP3 |
 |---|---|---|
@@ -19,7 +19,7 @@
 | `Verbatim` | bulk string | verbatim string |
 | `BigNumber` | bulk string | big number |
 | `Push` | array | push |
-| `Pushes` | its pushes, one behind the other | likewise |
+| `Pushes` | its pushes, concatenated | likewise |
 | `Preceded` | its reply | an attribute or a push, then its reply |
 | `Encoded` | its bytes for RESP2 | those for RESP3 |
 """
@@ -54,25 +54,25 @@ class NilArray:
 
 
 class Map(list[tuple[Any, Any]]):
-    """Pairs of key and value, in order."""
+    """A map reply, as ordered key-value pairs."""
 
     __slots__ = ()
 
 
 class Pairs(list[tuple[Any, Any]]):
-    """Pairs that RESP3 shows nested and RESP2 flat (WITHSCORES, WITHVALUES)."""
+    """Pairs that are nested in RESP3 and flat in RESP2 (WITHSCORES, WITHVALUES)."""
 
     __slots__ = ()
 
 
 class PairMap(list[tuple[Any, Any]]):
-    """Pairs of key and value that RESP2 shows nested (XREAD)."""
+    """Key-value pairs that are a map in RESP3 and nested arrays in RESP2 (XREAD)."""
 
     __slots__ = ()
 
 
 class SetReply(list[Any]):
-    """Distinct members."""
+    """A set reply."""
 
     __slots__ = ()
 
@@ -84,13 +84,13 @@ class Push(list[Any]):
 
 
 class Pushes(list[Push]):
-    """Several messages that answer one command."""
+    """Several push messages sent in reply to one command."""
 
     __slots__ = ()
 
 
 class Attribute(list[tuple[Any, Any]]):
-    """What RESP3 may tell about the reply behind it."""
+    """A RESP3 attribute: metadata about the following reply."""
 
     __slots__ = ()
 
@@ -106,7 +106,7 @@ class Preceded:
 
 
 class Encoded:
-    """A reply that is encoded already, for each of the two protocols."""
+    """A reply pre-encoded for both protocol versions."""
 
     __slots__ = ("resp2", "resp3")
 
@@ -116,7 +116,7 @@ class Encoded:
 
 
 class Verbatim:
-    """Text for people, with its three-letter format."""
+    """A verbatim string with its three-letter format code."""
 
     __slots__ = ("form", "text")
 
@@ -126,7 +126,7 @@ class Verbatim:
 
 
 class DoubleText:
-    """A double in digits of the command's choice."""
+    """A double that the command has already formatted."""
 
     __slots__ = ("text",)
 
@@ -135,7 +135,7 @@ class DoubleText:
 
 
 class BigNumber:
-    """An integer of any size, or a script's text that should be one."""
+    """An arbitrary-precision integer, or unvalidated digits from a script."""
 
     __slots__ = ("value",)
 

@@ -1,11 +1,10 @@
-"""The strict request parser: Redis's own rules (networking.c), byte for byte, incremental.
+r"""An incremental request parser that follows Redis's rules (networking.c) exactly.
 
-Theory. It is the meaning of the protocol here: hiredis (`resp.parser`) only does the same thing faster for the bytes on
-which both agree. It holds at most one unfinished command. A large argument is collected as the chunks came and joined
-once, so a 512 MB value costs one copy.
+This is the reference implementation; `resp.parser` uses hiredis only where the two agree. At most one incomplete
+command is buffered. A large argument is collected in chunks and joined once, so a 512 MB value costs one copy.
 
-Facts about Redis that it keeps: a length is a canonical decimal (string2ll); the two bytes after an argument are not
-looked at; `*0` and `*-1` are nothing; empty inline lines are nothing; an inline line may end in a bare `\\n`.
+As in Redis: lengths are canonical decimals (string2ll); the two bytes after an argument are not checked; `*0`, `*-1`
+and empty inline lines are ignored; an inline line may end in a bare `\n`.
 """
 
 from __future__ import annotations
@@ -15,14 +14,14 @@ import re
 from redraft.common.integers import parse_int64
 
 INLINE_MAX_BYTES = 64 * 1024
-"""PROTO_INLINE_MAX_SIZE: the longest inline request, and the longest length line."""
+"""Maximum size of an inline request or a length header (PROTO_INLINE_MAX_SIZE)."""
 MULTIBULK_MAX = (1 << 31) - 1
 UNAUTHENTICATED_MULTIBULK_MAX = 10
 UNAUTHENTICATED_BULK_MAX = 16384
 
 
 class ProtocolError(Exception):
-    """The client broke the protocol; `str(error)` is the reply's text after `ERR `."""
+    """The client sent a malformed request. The message is the error reply without its `ERR ` prefix."""
 
 
 class StrictParser:
@@ -45,34 +44,34 @@ class StrictParser:
         self._argv: list[bytes] = []
         self._argv_bytes = 0
         self._missing = 0
-        """Arguments of the command under way that are still to come."""
+        """The number of arguments that the current command still needs."""
         self._bulk_bytes = -1
-        """The length of the argument under way, or -1 before its length line."""
+        """The length of the current argument, or -1 until its header is parsed."""
         self._parts: list[bytes] = []
         self._parts_bytes = 0
 
     def idle(self) -> bool:
-        """Whether no command is under way and nothing is buffered."""
+        """Whether the parser is between commands, with an empty buffer."""
         return not self._missing and not self.buffer
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes held of what is not complete."""
+        """The size of the buffered, incomplete input."""
         return len(self.buffer) + self._parts_bytes + self._argv_bytes
 
     @property
     def wanted_bytes(self) -> int:
-        """Bytes that the argument under way still lacks, with those that end it; 0 where none is."""
+        """Bytes still missing from the current argument, including its CRLF, or 0 between arguments."""
         return max(0, self._bulk_bytes + 2 - self._parts_bytes) if self._bulk_bytes >= 0 else 0
 
     def take_rest(self) -> bytes:
-        """Remove and return the bytes behind the last complete command."""
+        """Remove and return the bytes after the last complete command."""
         rest = bytes(self.buffer)
         self.buffer.clear()
         return rest
 
     def feed(self, data: bytes) -> None:
-        """Take bytes; a large argument's go straight to its parts."""
+        """Add input. Chunks of a large argument bypass the buffer to avoid a copy."""
         if self._bulk_bytes >= 0 and not self.buffer:
             wanted = self.wanted_bytes
             if len(data) <= wanted:
@@ -110,7 +109,7 @@ class StrictParser:
                 return argv
 
     def _line(self, too_big: str) -> bytes | None:
-        """A length line without its sign and line end."""
+        """Consume a length header and return it without type byte and CRLF, or None if incomplete."""
         end = self.buffer.find(b"\r")
         if end < 0:
             if len(self.buffer) > INLINE_MAX_BYTES:
@@ -166,7 +165,7 @@ class StrictParser:
                 self._parts_bytes += len(piece)
                 if len(piece) < wanted:
                     return False
-            # The line end, which may be in two parts, is cut off before they are joined: that is the one copy.
+            # Strip the CRLF, which may span two chunks, before joining, so that the value is copied only once.
             end = b""
             while len(end) < 2:
                 end = self._parts.pop() + end
@@ -207,15 +206,15 @@ class StrictParser:
 _UNUSUAL = re.compile(rb"[\"'\v\f\0]")
 """The bytes for which `bytes.split` would not split a line as Redis does."""
 _SPACES = b" \t\n\v\f\r\0"
-"""What may stand between words and behind a closing quote (C's isspace)."""
+"""Separators allowed between arguments and after a closing quote (C's isspace)."""
 _WORD_ENDS = b" \t\n\r\0"
-"""What ends a word without quotes."""
+"""Bytes that end an unquoted argument."""
 _ESCAPES = {ord("n"): 10, ord("r"): 13, ord("t"): 9, ord("b"): 8, ord("a"): 7}
 _HEX = b"0123456789abcdefABCDEF"
 
 
 def split_words(line: bytes) -> list[bytes] | None:
-    """The words of an inline request by Redis's quoting rules (sds.c, sdssplitargs); None for unbalanced quotes."""
+    """Split an inline request as Redis does (sds.c, sdssplitargs). Returns None for unbalanced quotes."""
     line = line.split(b"\0", 1)[0]
     words: list[bytes] = []
     i = 0

@@ -1,9 +1,8 @@
-"""Lua scripts and functions as Redis 7.0 runs them, on lupa's build of Lua 5.1.
+"""Lua scripts and functions compatible with Redis 7.0, on lupa's build of Lua 5.1.
 
-`interpreter.Interpreter` compiles and runs. Whoever runs a script gives it a `host.Host`, through which alone it
-calls commands, writes to the server's log, and learns that it is to be killed. Here may not live: nodes, shards,
-keyspaces, sockets, clocks.
+`interpreter.Interpreter` compiles and runs scripts. The caller supplies a `host.Host`, which is a script's only way to
+execute commands, log, or be killed. This package does not depend on nodes, shards, keyspaces, sockets or clocks.
 
-Nothing of Python can be reached from a script, and none of Lua's objects leaves this package: strings, numbers and
-truth values cross the border, nothing else.
+Scripts cannot reach Python objects, and no Lua object leaves this package: only strings, numbers and booleans cross the
+boundary.
 """

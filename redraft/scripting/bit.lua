@@ -1,18 +1,18 @@
--- Bit operations on 32 bits, with Lua's doubles. Results are signed.
+-- Bitwise 32-bit operations on Lua's doubles. Results are signed.
 
 local private = ...
 local select, tonumber, format, sub = select, tonumber, string.format, string.sub
 local floor, frexp, huge = math.floor, math.frexp, math.huge
 
 local WORD = 2 ^ 32
-local ROUNDS = 2 ^ 52 + 2 ^ 51 -- a double this large has no room for fractions
+local ROUNDING_BIAS = 2 ^ 52 + 2 ^ 51 -- adding this rounds a double to an integer
 
--- The bits of an argument, as 0 to 2^32 - 1. Beyond 2^51 they are the lowest bits of the mantissa of n + ROUNDS.
+-- Converts an argument to an unsigned 32-bit integer. Above 2^51, uses the low mantissa bits of n + ROUNDING_BIAS.
 local function bits(name, number, ...)
   local given = select(number, ...)
   local n = tonumber(given)
   if not n then private.expected('number', number, name, given, select('#', ...)) end
-  n = n + ROUNDS
+  n = n + ROUNDING_BIAS
   if n >= 2 ^ 52 and n < 2 ^ 53 then return n % WORD end
   if n ~= n or n == huge or n == -huge then return 0 end
   return (frexp(n < 0 and -n or n) * 2 ^ 53) % WORD
@@ -22,7 +22,7 @@ local function signed(n)
   return n >= 2 ^ 31 and n - WORD or n
 end
 
--- The bitwise AND of two bytes a and b, at index 256 * a + b. The table is made when it is first needed.
+-- Lookup table for the bitwise AND of bytes a and b, at index 256 * a + b. Built on first use.
 local common
 
 local function make_common()
@@ -71,7 +71,7 @@ private.add('bit', {
   band = folded('band', both),
   bor = folded('bor', function(a, b) return a + b - both(a, b) end),
   bxor = folded('bxor', function(a, b) return a + b - 2 * both(a, b) end),
-  -- The last argument is 2 to the power of how far to go.
+  -- `by` is 2 to the power of the shift count.
   lshift = shifted('lshift', function(n, by) return n % (WORD / by) * by end),
   rshift = shifted('rshift', function(n, by) return floor(n / by) end),
   arshift = shifted('arshift', function(n, by) return floor(signed(n) / by) % WORD end),

@@ -1,34 +1,34 @@
--- Blind writes of a series, which are kept here and cross the border together.
+-- Buffers the blind writes of a series and passes them to Python in one call.
 --
--- The host may name a command that, with a key and a value, always answers OK. Where that is the first thing which a call
--- of the series asks, the host need not hear of it before something else is asked, or the series ends.
+-- The host may name a command that always returns OK for a key and a value. If that is an invocation's first host call,
+-- it can be deferred until the next other host call or the end of the series.
 
 local private, host = ...
 local unpack, upper = unpack, string.upper
 
-local kept, count = {}, 0 -- the place of the call, the key and the value of each write
-local handed = 0 -- how many words of `kept` the host has taken
+local buffer, count = {}, 0 -- invocation index, key and value of each write
+local delivered = 0 -- number of values in `buffer` already delivered to the host
 
--- `name` is nil where no write may be kept.
-function private.begin_keeping(name)
+-- A nil `name` disables buffering.
+function private.begin_buffering(name)
   count = 0
-  kept, handed = {}, 0
+  buffer, delivered = {}, 0
   private.blind, private.has_kept = name and {[name] = true, [upper(name)] = true}, false
-  private.asker = 1 -- the last call that has asked something; the host has heard of the first one by itself
+  private.last_caller = 1 -- the last invocation that called the host; the host already knows of the first
 end
 
 function private.keep(place, key, value)
-  kept[count + 1], kept[count + 2], kept[count + 3] = place, key, value
+  buffer[count + 1], buffer[count + 2], buffer[count + 3] = place, key, value
   count = count + 3
-  private.asker, private.has_kept = place, true
+  private.last_caller, private.has_kept = place, true
 end
 
--- The hook calls this too, between any two instructions. So the host is told where the words begin, and leaves out what it
--- has already. Answers as the host does.
-function private.hand_over()
-  local from, to = handed, count
+-- Delivers the buffered writes and returns the host's result. The hook can re-enter this at any instruction, so the
+-- host receives the start offset and skips values that it already has.
+function private.flush_blind_writes()
+  local from, to = delivered, count
   if from >= to then return end
-  local text, kind = host.write_blindly(from, unpack(kept, from + 1, to))
-  handed, private.has_kept = to, false
+  local text, kind = host.write_blindly(from, unpack(buffer, from + 1, to))
+  delivered, private.has_kept = to, false
   return text, kind
 end

@@ -1,13 +1,12 @@
-"""Lua 5.1's bytecode, mended where a compiled script would harm the process or hide where an error happened.
+"""Patches Lua 5.1 bytecode to prevent a stack overflow and to preserve line numbers in errors.
 
-* A function with fixed and variable parameters makes room for its registers, and then moves its parameters too: past
-  the end of the stack, if it is called with few arguments (CVE-2014-5461, open in Lua 5.1.5). It is told to need more
-  room.
-* `return redis.call(…)` is a tail call, which takes the script's own frame, and with it the line that errors name. In
-  Redis that function is C, which leaves the frame alone; here it is Lua. So these are made ordinary calls, save those
-  by which a script may call itself, since it may do so without end.
+* A vararg function with fixed parameters copies them past the end of the stack when called with few arguments
+  (CVE-2014-5461, unfixed in Lua 5.1.5). The patch increases its declared stack size.
+* `return redis.call(…)` is a tail call. `redis.call` is written in Lua here (in C in Redis), so the call would discard
+  the script's frame and its line number. Tail calls are converted to ordinary calls, except for possibly recursive
+  ones, which need unbounded depth.
 
-The format is that of Lua's `lundump.c`: one function, with those that it defines nested in it.
+The format is that of Lua's `lundump.c`: one function prototype with its nested prototypes.
 """
 
 from __future__ import annotations
@@ -15,12 +14,12 @@ from __future__ import annotations
 import re
 
 _CALL, _TAIL_CALL = 28, 29
-_TAIL_CALLS = re.compile(b"[\x1d\\\x5d\x9d\xdd]")  # the operation is in the lowest six bits
+_TAIL_CALLS = re.compile(b"[\x1d\\\x5d\x9d\xdd]")  # the opcode is in the low six bits
 _WRITES_NOTHING = frozenset({7, 8, 9, 22, 23, 24, 25, 26, 30, 34, 35})
-"""Operations whose first operand is no register that they write: SETGLOBAL, SETUPVAL, SETTABLE, JMP, EQ, LT, LE, TEST,
-RETURN, SETLIST, CLOSE."""
+"""Opcodes that do not write register A: SETGLOBAL, SETUPVAL, SETTABLE, JMP, EQ, LT, LE, TEST, RETURN, SETLIST,
+CLOSE."""
 _OF_TABLES = frozenset({5, 6, 11})
-"""Operations that take a function out of a table: GETGLOBAL, GETTABLE, SELF."""
+"""Opcodes that load a value from a table: GETGLOBAL, GETTABLE, SELF."""
 _MOST_REGISTERS = 250
 
 _DEFINED = re.compile(rb"function\s+([A-Za-z_]\w*)|\b([A-Za-z_]\w*)\s*=\s*function")
@@ -32,9 +31,9 @@ class TooComplex(Exception):
 
 
 def mended(dump: bytes, source: bytes) -> bytes | None:
-    """A compiled chunk to load in the place of another, or None if that may stay as it is.
+    """Return the patched chunk, or None if it needs no change.
 
-    Raises TooComplex for a function that needs more registers than Lua has.
+    Raises TooComplex if a function would exceed Lua's register limit.
     """
     reader = _Mender(dump, _calls_itself(source))
     reader.function()
@@ -42,13 +41,13 @@ def mended(dump: bytes, source: bytes) -> bytes | None:
 
 
 def _calls_itself(source: bytes) -> bool:
-    """Whether a function of the script's own may end by calling itself, or another that calls it."""
+    """Whether the script may be tail-recursive, directly or mutually."""
     returned = set(_RETURNED.findall(source))
     return bool(returned) and any(name in returned for names in _DEFINED.findall(source) for name in names if name)
 
 
 class _Mender:
-    """Walks over a chunk, and changes it in place."""
+    """Traverses a compiled chunk and patches it in place."""
 
     def __init__(self, dump: bytes, calls_itself: bool) -> None:
         self.data = bytearray(dump)
@@ -99,7 +98,7 @@ class _Mender:
             self.changed = True
 
     def _loaded_by(self, operations: bytearray, start: int, call: int) -> int:
-        """The operation that put the called function into its register: the last one before that wrote there."""
+        """Return the opcode that last wrote the callee's register before the call."""
         register = self._register(start, call)
         for at in range(call - 1, -1, -1):
             operation = operations[at] & 0x3F

@@ -1,4 +1,4 @@
--- JSON as lua-cjson 2.1 reads and writes it, in Redis's settings.
+-- JSON encoding and decoding compatible with lua-cjson 2.1 as configured in Redis.
 
 local private = ...
 local select, type, next, rawget, tonumber, getmetatable = select, type, next, rawget, tonumber, getmetatable
@@ -20,18 +20,18 @@ local function cannot(value, reason)
   raise('Cannot serialise %s: %s', value == null and 'userdata' or type(value), reason)
 end
 
--- The names in objects, which are mostly the same ones, as they are written.
-local KNOWN = 1000
+-- Cache of encoded object keys, which tend to repeat.
+local CACHE_SIZE = 1000
 local names, known = {}, 0
 
 local function name_of(key)
-  if known == KNOWN then names, known = {}, 0 end
+  if known == CACHE_SIZE then names, known = {}, 0 end
   local name = '"' .. gsub(key, ESCAPED, escapes) .. '":'
   if #key < 100 then names[key], known = name, known + 1 end
   return name
 end
 
-local parts, count -- of the text under way
+local parts, count -- the output buffer
 
 local function put_number(n, options)
   if n ~= n or n == huge or n == -huge then
@@ -49,19 +49,19 @@ local function put_number(n, options)
   parts[count] = n -- table.concat writes a number with 14 digits
 end
 
--- The length of a table that is an array, or nil.
+-- Returns the table's length if it is an array, otherwise nil.
 local function length_of(value, options)
-  local most, items = 0, 0
+  local maximum, items = 0, 0
   for key in next, value do
     if type(key) ~= 'number' or key < 1 or floor(key) ~= key then return nil end
-    if key > most then most = key < 2 ^ 31 and key or -2 ^ 31 end -- as a C int has it
+    if key > maximum then maximum = key < 2 ^ 31 and key or -2 ^ 31 end -- emulates C int overflow
     items = items + 1
   end
-  if options.ratio > 0 and most > items * options.ratio and most > options.safe then
+  if options.ratio > 0 and maximum > items * options.ratio and maximum > options.safe then
     if not options.convert then cannot(value, 'excessively sparse array') end
     return nil
   end
-  return most > 0 and most or nil
+  return maximum > 0 and maximum or nil
 end
 
 local function put(value, depth, options)
@@ -137,7 +137,7 @@ local function utf8(code)
   return char(0xF0 + floor(code / 0x40000), 0x80 + floor(code / 0x1000) % 0x40, middle, last)
 end
 
--- A string with escapes, from behind its quote. Answers it and where it ends, or nil, where it is wrong, and how.
+-- Parses a string with escapes, after its opening quote. Returns value and end, or nil, error position and reason.
 local function read_escaped(text, at)
   local pieces = {}
   while true do
@@ -167,7 +167,7 @@ local function read_escaped(text, at)
   end
 end
 
--- A number as C's strtod reads it. Answers it and the place of its last character.
+-- Parses a number like C's strtod. Returns the value and the position of its last character.
 local function read_number(text, at)
   local _, stop, sign, digits = find(text, '^([-+]?)0[xX](%x*%.?%x*)', at)
   if digits and find(digits, '%x') then
@@ -203,8 +203,8 @@ local function read_number(text, at)
   return sign == '-' and -nan or nan, stop
 end
 
--- What stands at a place that has no space: its name, and for a value where it ends and what it is. Of what is no token
--- the third result is false, and the second where it is wrong.
+-- Reads the token at a non-whitespace position. Returns its name and, for a value, its end and the value. For an
+-- invalid token, the second result is the error position and the third is false.
 local function token(text, at, options)
   local sign = sub(text, at, at)
   if TOKENS[sign] then return TOKENS[sign], at end
@@ -241,7 +241,7 @@ local function deeper(depth, at, options)
   end
 end
 
--- The value that begins at a place, and where to go on behind it.
+-- Parses the value at `at`. Returns it and the next position.
 local function read(text, at, depth, options)
   local code = byte(text, at)
   while code == 32 or code == 10 or code == 13 or code == 9 do
@@ -304,13 +304,13 @@ end
 
 -- The module -----------------------------------------------------------------------------------------------------------
 
-local function integer_option(options, key, name, number, least, most, given, count)
+local function integer_option(options, key, name, number, minimum, maximum, given, count)
   if given ~= nil then
     local value = tonumber(given)
     if not value then private.expected('number', number, name, given, count) end
     value = value < 0 and -floor(-value) or floor(value)
-    if value < least or value > most then
-      private.bad_argument(1, name, format('expected integer between %d and %d', least, most))
+    if value < minimum or value > maximum then
+      private.bad_argument(1, name, format('expected integer between %d and %d', minimum, maximum))
     end
     options[key] = value
   end
@@ -336,9 +336,9 @@ local function new()
     encode_invalid = false, decode_invalid = true, keep = true,
   }
 
-  local function setting(name, most, set)
+  local function setting(name, maximum, set)
     return function(...)
-      if select('#', ...) > most then private.bad_argument(most + 1, name, 'found too many arguments') end
+      if select('#', ...) > maximum then private.bad_argument(maximum + 1, name, 'found too many arguments') end
       return set(name, select('#', ...), ...)
     end
   end

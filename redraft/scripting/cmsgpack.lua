@@ -1,4 +1,4 @@
--- MessagePack as lua-cmsgpack 0.4 reads and writes it: tables nested deeper than 16 levels are written as nil.
+-- MessagePack compatible with lua-cmsgpack 0.4. Tables nested deeper than 16 levels are encoded as nil.
 
 local private = ...
 local select, type, next, tonumber, unpack = select, type, next, tonumber, unpack
@@ -17,7 +17,7 @@ local function put(text)
   parts[count] = text
 end
 
--- Whole numbers, most significant byte first.
+-- Big-endian integer encoders.
 local function two(n)
   return char(floor(n / 256) % 256, n % 256)
 end
@@ -87,13 +87,13 @@ end
 
 -- Reading --------------------------------------------------------------------------------------------------------------
 
-local LEVELS = 7900 -- as many as Lua's own stack has room for in Redis
+local MAX_DEPTH = 7900 -- the nesting depth that fits on Lua's stack in Redis
 
 local function short()
   raise('Missing bytes in input.')
 end
 
--- The number in so many bytes. The last byte of `text` is checked: the others are there if it is.
+-- Reads an unsigned integer of `size` bytes. Bounds-checking the last byte covers the others.
 local function unsigned(text, at, size)
   if not byte(text, at + size - 1) then short() end
   local a, b, c, d = byte(text, at, at + size - 1)
@@ -106,7 +106,7 @@ local function signed(n, bits)
   return n >= 2 ^ (bits - 1) and n - 2 ^ bits or n
 end
 
--- Eight bytes are a number of 64 bits with a sign, whatever the format says, rounded to a double once.
+-- Reads a 64-bit integer, always as signed regardless of the format, rounding to a double only once.
 local function long(text, at)
   if not byte(text, at + 7) then short() end
   local high, low = unsigned(text, at, 4), unsigned(text, at + 4, 4)
@@ -139,7 +139,7 @@ local function read_map(text, at, size, depth)
   return map, at
 end
 
--- By the first byte: the value, and the place behind it.
+-- Decoders by first byte. Each returns the value and the next position.
 local formats = {
   [192] = function(_, at) return nil, at end,
   [194] = function(_, at) return false, at end,
@@ -175,7 +175,7 @@ function read(text, at, depth)
   at = at + 1
   if code < 128 then return code, at end
   if code >= 224 then return code - 256, at end
-  if depth == LEVELS then raise('stack overflow (in function mp_decode_to_lua_array)') end
+  if depth == MAX_DEPTH then raise('stack overflow (in function mp_decode_to_lua_array)') end
   if code >= 160 and code < 192 then return read_string(text, at, code - 160) end
   if code < 144 then return read_map(text, at, code - 128, depth) end
   if code < 160 then return read_array(text, at, code - 144, depth) end
@@ -206,7 +206,7 @@ local function read_all(name, limit, offset, ...)
   while at <= #text and (everything or size <= limit) do
     size = size + 1
     results[size], at = read(text, at, 0)
-    if size == LEVELS then
+    if size == MAX_DEPTH then
       raise('stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)')
     end
   end

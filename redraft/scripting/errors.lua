@@ -1,8 +1,8 @@
--- Errors of scripts: what the script said or Lua did, and where. And how a script is ended.
+-- Script errors, their source locations, and aborting a script.
 --
--- Functions of these files that stand in the place of Lua's own let those raise their errors; the place that such a
--- message begins with is then a line of ours, and is replaced by the script's (`relocated`). The message has the name by
--- which the function was called, too, so locals that hold Lua's functions have their names.
+-- Our wrappers let the Lua built-ins raise their own errors. Such a message starts with a location in these files,
+-- which `relocated` replaces with the script's. It also contains the name by which the built-in was called, so locals
+-- that hold built-ins must keep the original names.
 
 local private = ...
 local HERE = private.HERE
@@ -13,7 +13,7 @@ local pcall, xpcall, select, running = pcall, xpcall, select, coroutine.running
 local OURS = '^' .. sub(HERE, 2) .. ':%d+: '
 local OUT_OF_MEMORY = 'not enough memory'
 
--- Why the script must end, once it must. From then on it catches nothing.
+-- The reason for aborting the script. Once it is set, the script cannot catch errors.
 local stopped = nil
 
 function private.stop(reason)
@@ -21,10 +21,10 @@ function private.stop(reason)
   error(reason, 0)
 end
 
-local OWN_LEVELS = 30 -- more than our own functions take around a protected call
+local OWN_LEVELS = 30 -- upper bound on our own stack frames around a protected call
 
--- Whether an error of the hook would end a script. The hook is also called just before and after a script, where
--- nothing would catch it.
+-- Whether the hook can safely raise an error. It also runs just before and after a script, where nothing would catch
+-- one.
 local function is_in_script()
   if running() then return true end
   for level = 3, OWN_LEVELS do
@@ -38,21 +38,21 @@ end
 -- Called every `private.INTERVAL` instructions.
 function private.hook()
   if not stopped then
-    local text, kind = private.hand_over()
-    if not kind then text, kind = private.step(private.place) end
+    local text, kind = private.flush_blind_writes()
+    if not kind then text, kind = private.step(private.invocation) end
     if kind then stopped = text end
   end
   if stopped and is_in_script() then error(stopped, 0) end
 end
 
--- Which call of a series runs; the host hears of it with whatever it is asked first.
-private.place = 1
+-- Index of the running invocation in a series. It is reported with the invocation's first host call.
+private.invocation = 1
 
 function private.begin()
-  stopped, private.place = nil, 1
+  stopped, private.invocation = nil, 1
 end
 
--- The innermost frame that is the script's own, and how it called what is above it ('method', 'global', …).
+-- Returns the script's innermost stack frame and how it named its callee ('method', 'global', …).
 local function script_frame()
   local level = 3
   while true do
@@ -67,14 +67,14 @@ end
 local function relocated(message, frame, called)
   local _, prefix = find(message, OURS)
   if not prefix then return message end
-  if called == 'method' then -- its first argument is not counted
+  if called == 'method' then -- `self` does not count as an argument
     message = gsub(message, 'bad argument #(%d+)', function(number) return 'bad argument #' .. number - 1 end, 1)
   end
   return (frame and format('%s:%d: ', frame.short_src, frame.currentline) or '') .. sub(message, prefix + 1)
 end
 
--- The handler of errors that end a script; scripts see it as __redis__err__handler. An error becomes a table of
--- `err`, `source` and `line`.
+-- Handler for uncaught errors, visible to scripts as __redis__err__handler. Returns a table with `err`, `source` and
+-- `line`.
 function private.explain(err)
   local frame, called = script_frame()
   if stopped then
@@ -88,7 +88,7 @@ function private.explain(err)
   return err
 end
 
--- Raises an error without a place, as Lua does of itself within a C function.
+-- Raises an error without a location, like the Lua runtime inside a C function.
 function private.refuse(text)
   error(text, 0)
 end
@@ -104,7 +104,7 @@ function private.bad_argument(number, name, problem)
   private.raise("bad argument #%d to '%s' (%s)", number, name, problem)
 end
 
--- An argument that must be of a kind: `given` is what is there, `count` how many arguments there are.
+-- Raises an argument type error. `given` is the actual value and `count` the number of arguments.
 function private.expected(kind, number, name, given, count)
   local got = number > count and 'no value' or type(given)
   private.raise("bad argument #%d to '%s' (%s expected, got %s)", number, name, kind, got)
@@ -114,7 +114,7 @@ local function relocate(err)
   return type(err) == 'string' and relocated(err, script_frame()) or err
 end
 
--- What pcall answers. For an error table it is only the text, as in Redis, where older scripts expect a string.
+-- Converts pcall's results. As in Redis, an error table is reduced to its text, which older scripts expect.
 local function caught(ok, ...)
   if ok then return ok, ... end
   local err = ...
@@ -144,7 +144,7 @@ function private.xpcall(...)
   local f, handler = ...
   if select('#', ...) < 2 then return xpcall(...) end
   return caught_whole(xpcall(f, function(err)
-    if stopped then return err end -- a handler that runs on could not be ended: Lua calls no hook in a hook's error
+    if stopped then return err end -- skip the handler: hooks are disabled here, so it could not be killed
     return handler(relocate(err))
   end))
 end

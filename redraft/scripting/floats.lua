@@ -1,18 +1,18 @@
--- Doubles and floats as the bytes that IEEE 754 gives them, most significant first.
+-- Big-endian IEEE 754 encoding of doubles and floats.
 
 local private = ...
 local frexp, floor, huge, char, format = math.frexp, math.floor, math.huge, string.char, string.format
 
--- A number's sign bit, exponent field and fraction field, for a format of so many bits.
+-- Returns a number's sign, exponent and fraction fields for the given format.
 local function fields(n, fraction_bits, bias)
-  local most = 2 * bias + 1
+  local max_exponent = 2 * bias + 1
   if n ~= n then
-    -- x86 gives the result of 0/0 a sign, which format alone shows.
-    return format('%f', n) == '-nan' and 1 or 0, most, 2 ^ (fraction_bits - 1)
+    -- On x86, 0/0 yields a negative NaN, which only `format` can detect.
+    return format('%f', n) == '-nan' and 1 or 0, max_exponent, 2 ^ (fraction_bits - 1)
   end
   local sign = (n < 0 or n == 0 and 1 / n < 0) and 1 or 0
   if sign == 1 then n = -n end
-  if n == huge then return sign, most, 0 end
+  if n == huge then return sign, max_exponent, 0 end
   if n == 0 then return sign, 0, 0 end
   local fraction, exponent = frexp(n)
   exponent = exponent + bias - 1
@@ -26,7 +26,7 @@ local function fields(n, fraction_bits, bias)
   local rest = fraction - whole
   if rest > 0.5 or rest == 0.5 and whole % 2 == 1 then whole = whole + 1 end
   if whole == 2 ^ fraction_bits then exponent, whole = exponent + 1, 0 end
-  if exponent >= most then return sign, most, 0 end
+  if exponent >= max_exponent then return sign, max_exponent, 0 end
   return sign, exponent, whole
 end
 

@@ -1,4 +1,4 @@
-"""What a running script may ask of whoever runs it."""
+"""The callbacks through which a running script reaches the server."""
 
 from __future__ import annotations
 
@@ -8,29 +8,33 @@ from typing import Any, Protocol
 from redraft.errors import CommandError
 
 LOADING_STEPS = 5000
-"""Steps that a library may take to load: half a second or so, as in Redis."""
+"""Step limit for loading a library: about half a second, as in Redis."""
 
 
 class Host(Protocol):
-    """One run's view of the world outside.
+    """The server-side callbacks of one script execution.
 
-    An exception other than CommandError ends the script at once, which cannot catch it, and leaves `Interpreter.run`.
+    An exception other than CommandError aborts the script, cannot be caught in Lua, and propagates from
+    `Interpreter.run`.
     """
 
     def begin(self, position: int) -> None:
-        """The requests that follow come from the call at `position` of a series. This is not called for the first call,
-        at position 0, nor for one that asks nothing."""
+        """Switch to the invocation at `position` in a series. Not called for position 0, or for an invocation that
+        makes no host calls."""
 
     def call(self, argv: list[bytes]) -> Any:
-        """Execute a command: `redis.call` and `redis.pcall`. Answers a reply value of `resp.reply`.
+        """Execute a command for `redis.call` or `redis.pcall`, and return a `resp.reply` value.
 
-        Raises or answers CommandError with Redis's words for scripts ("ERR Unknown Redis command called from script").
+        Errors are raised or returned as CommandError, with Redis's text for scripts ("ERR Unknown Redis command called
+        from script").
         """
 
     def write_blindly(self, position: int, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
-        """Execute writes that Lua has held back. Each is the command `Series.blind` with a key and a value, and was the
-        first request of a later call of the series. The last of these calls is at `position` and may still run; the
-        others have ended."""
+        """Execute buffered blind writes: the command `Series.blind` for each key and value.
+
+        Each write was the first host call of a later invocation in the series. The last of these invocations is at
+        `position` and may still be running; the others have finished.
+        """
 
     def may_call(self, argv: list[bytes]) -> bool:
         """Whether the script's user may execute a command: `redis.acl_check_cmd`.
@@ -39,19 +43,18 @@ class Host(Protocol):
         """
 
     def set_repl(self, flags: int) -> None:
-        """`redis.set_repl`: which effects from here on are replicated (bits: 1 to the AOF, 2 to replicas)."""
+        """`redis.set_repl`: select where subsequent effects propagate (bit 1: AOF, bit 2: replicas)."""
 
     def log(self, level: int, text: bytes) -> None:
         """`redis.log`. `level` is 0 (debug), 1 (verbose), 2 (notice) or 3 (warning)."""
 
     def step(self) -> None:
-        """Called many times a millisecond while the script computes. To end it, raise CommandError with what it answers
-        ("ERR Script killed by user with SCRIPT KILL..."); the script cannot catch it.
-        """
+        """Called many times per millisecond while the script runs. Raise CommandError to kill the script with that
+        reply; Lua cannot catch it."""
 
 
 class Loading:
-    """The host of a library that is being loaded. It can call no commands, and must not take long."""
+    """The host used while loading a library. It rejects commands and limits the running time."""
 
     def __init__(self, host: Host) -> None:
         self._host = host

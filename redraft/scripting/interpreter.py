@@ -13,11 +13,11 @@ from redraft.scripting.state import Failed, Series, State
 
 
 class Interpreter:
-    """Runs scripts one at a time. What it keeps between runs is a cache: a `Script` can be run by any interpreter.
+    """Runs scripts one at a time. Its state is only a cache, so any interpreter can run any `Script`.
 
-    `memory_limit`, in bytes, is for all that Lua holds: compiled scripts, and what the running one makes. A script that
-    needs more ends with an error, and the next finds a new Lua state. `seed` begins the sequence of `math.random`.
-    `take_seed` is asked before each draw: a number of 32 bits begins the sequence anew, None lets it go on.
+    `memory_limit` (bytes) covers both compiled scripts and runtime allocations. A script that exceeds it fails, and the
+    Lua state is replaced. `seed` initializes `math.random`. `take_seed` is called before each random draw and returns a
+    new 32-bit seed, or None to continue the sequence.
     """
 
     def __init__(self, *, memory_limit: int, seed: int = 0, take_seed: Callable[[], int | None] = lambda: None) -> None:
@@ -26,18 +26,18 @@ class Interpreter:
         self._seed = seed
         self._state: State | None = None
         self._compiled: dict[str, bytes] = {}
-        """The SHA-1 of each source that this state has compiled, as the bytes under which Lua keeps it."""
+        """The SHA-1 of each source compiled in this state, mapped to its encoded form, which is its key in Lua."""
 
     def compile(self, source: bytes) -> Script:
-        """Check a script. Raises CommandError with Redis's words if it does not compile, or its shebang is wrong."""
+        """Compile a script. Raises CommandError with Redis's text for a syntax error or an invalid shebang."""
         script = Script(sha1(source), source, flags_of(source))
         self._ensure(script)
         return script
 
     def run(self, script: Script, keys: list[bytes], argv: list[bytes], host: Host) -> Any:
-        """Run a script to its end, and answer its reply value; an error that ended it is answered as CommandError.
+        """Run a script and return its reply. A script error is returned as a CommandError value.
 
-        What the host raises, other than CommandError, ends the script and is raised here.
+        A host exception other than CommandError aborts the script and is re-raised.
         """
         state, sha = self._state, self._compiled.get(script.sha)
         if state is None or sha is None or state.is_crowded():
@@ -46,26 +46,25 @@ class Interpreter:
         return self._answer(state, answer, script.sha) if state.exhausted or type(answer) is Failed else answer
 
     def load(self, source: bytes, host: Host) -> Library:
-        """Load a library: its functions are registered, and can call no commands yet.
+        """Load a library and register its functions. Commands cannot be called during loading.
 
-        `host` hears what the library logs, and can end it at a step. Raises CommandError with Redis's words.
+        `host` receives log messages and can abort the load from `step`. Raises CommandError with Redis's text.
         """
         return self._load(name_of(source), source, host)
 
     def call(self, library: Library, function: str, keys: list[bytes], argv: list[bytes], host: Host) -> Any:
-        """Call a function of a library, as `run` does a script. Functions of a library share its local variables, which
-        last as long as the Lua state does.
-        """
+        """Call a library function, like `run`. The library's local variables are shared by its functions and last as
+        long as the Lua state."""
         state, sha = self._begun(), library.sha
         if sha not in self._compiled:
             self._load(library.name, library.source, host)
         return self._answer(state, state.run(sha.encode(), function.encode("latin-1"), keys, argv, host), function)
 
     def run_series(self, sha: str, function: str | None, series: Series, host: Host) -> list[Any]:
-        """Run the first calls of a series, of a script or of a library's function; their reply values. It runs none if
-        this Lua state has not compiled the script or loaded the library yet, or if memory is short.
+        """Run a prefix of a series of script or function calls and return its replies. Runs nothing if the code is not
+        yet loaded in this Lua state or memory is low.
 
-        What the host raises, other than CommandError, ends the series and stands in the place of its last reply.
+        A host exception other than CommandError ends the series and is returned as the last reply.
         """
         state = self._state
         if state is None or sha not in self._compiled:
@@ -74,18 +73,18 @@ class Interpreter:
         try:
             replies = state.run_series(self._compiled[sha], name, series, host)
         except Exception:
-            self.reset()  # it may be in the middle of the series
+            self.reset()  # the Lua state may have stopped mid-series
             raise
         if replies:
             replies[-1] = self._answer(state, replies[-1], function or sha)
         return replies
 
     def memory_bytes(self) -> int:
-        """What Lua holds."""
+        """Return Lua's memory usage."""
         return 0 if self._state is None else self._state.memory_bytes()
 
     def reset(self) -> None:
-        """Forget all that was compiled, and give its memory back."""
+        """Discard all compiled code and free the Lua state."""
         self._compiled.clear()
         state, self._state = self._state, None
         if state is not None:
@@ -133,7 +132,7 @@ class Interpreter:
             self.reset()
         if self._state is None:
             self._state = State(self._memory_limit, self._seed, self._take_seed)
-            self._seed += 1  # no Lua state repeats what an earlier one drew
+            self._seed += 1  # give each Lua state a different random sequence
         return self._state
 
 

@@ -1,6 +1,6 @@
--- Libraries of functions. While one is loaded it sees nothing but a small `redis`, by which it registers its functions;
--- when they are called, the globals of scripts without what belongs to EVAL. All of a library's functions have one
--- environment, which shows the one or the other.
+-- Function libraries. While loading, a library sees only a minimal `redis` table for registering functions. At call
+-- time it sees the script globals except those specific to EVAL. Its functions share one environment, which switches
+-- between the two.
 
 local private = ...
 local select, type, next, tostring, xpcall, rawget = select, type, next, tostring, xpcall, rawget
@@ -29,7 +29,7 @@ show(when_called)
 
 -- Loading --------------------------------------------------------------------------------------------------------------
 
-local loading -- the functions of the library that is being loaded: (name, callback, flags, description) each
+local loading -- functions registered by the library being loaded: (name, callback, flags, description)
 
 local function text_of(value)
   return (type(value) == 'string' or type(value) == 'number') and tostring(value) or nil
@@ -100,9 +100,9 @@ for _, name in next, {
 end
 when_loaded.redis = readonly(redis_when_loaded, private.meta_of_globals)
 
-local libraries = {} -- by SHA-1, the callbacks by their names
+local libraries = {} -- SHA-1 -> function name -> callback
 
--- Answers what is wrong, or nil and, in a row, each function's name, flags (with spaces between) and description.
+-- Returns an error message, or nil followed by each function's name, space-separated flags and description.
 function private.load_library(sha, source)
   private.begin()
   local chunk, problem = private.compile(source, '@user_function', environment)

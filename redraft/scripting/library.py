@@ -1,4 +1,4 @@
-"""Libraries of functions: what their first line says, and what they register when they are loaded."""
+"""Function libraries: shebang metadata and registered functions."""
 
 from __future__ import annotations
 
@@ -26,18 +26,18 @@ class Function:
 
 @dataclass(frozen=True, slots=True)
 class Library:
-    """A library that was loaded. Any interpreter can call its functions; each loads it again when it first does."""
+    """A validated library. Each interpreter loads it on first use."""
 
     name: str
     source: bytes
     sha: str
     """The SHA-1 of the source."""
     functions: tuple[Function, ...]
-    """In the order in which they were registered."""
+    """The library's functions, in registration order."""
 
 
 def name_of(source: bytes) -> str:
-    """The name that a library's first line gives it. Raises CommandError."""
+    """Parse the library name from the shebang. Raises CommandError."""
     if not source.startswith(b"#!"):
         raise CommandError("ERR Missing library metadata")
     line, newline, _ = source.partition(b"\n")

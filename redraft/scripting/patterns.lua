@@ -1,8 +1,8 @@
--- Patterns that could take for ever, matched where a script can still be ended.
+-- Interruptible pattern matching, so that a script stuck in a pathological pattern can be killed.
 --
--- Lua's own matcher is C, which no hook interrupts: it tries every way in which the repetitions of a pattern can share
--- the text among them, and goes one call deeper for each. So for each pattern it is known up to which length of text
--- that cannot take long (`longest`). Longer texts are matched by the same rules here, in Lua, some fifty times slower.
+-- Lua's native matcher is C code that backtracks recursively and cannot be interrupted by a hook. For each pattern we
+-- compute the maximum text length that it can handle quickly (`longest`). Longer texts use an equivalent matcher
+-- written in Lua, which is about fifty times slower.
 
 local private, host = ...
 local select, type, tonumber, tostring, unpack = select, type, tonumber, tostring, unpack
@@ -10,19 +10,19 @@ local byte, char, find, sub, concat = string.byte, string.char, string.find, str
 local gmatch, gsub, match, rep = string.gmatch, string.gsub, string.match, string.rep
 local huge, modf, raise = math.huge, math.modf, private.raise
 
-local STEPS = private.STEPS -- the most steps that Lua's matcher may take
-local DEEPEST = 200 -- repetitions in one pattern that Lua's matcher may have
-local SHORT = 100 -- bytes of a pattern up to which one try of it counts as one step
-local KNOWN = 1000 -- patterns that are remembered
+local STEPS = private.STEPS -- step limit for the native matcher
+local MAX_QUANTIFIERS = 200 -- maximum quantifiers in a pattern for the native matcher
+local SHORT = 100 -- pattern length up to which one match attempt counts as one step
+local CACHE_SIZE = 1000 -- number of cached patterns
 
--- The end of the item (a character, an escape, a set) that begins at a place, or nil if it has none.
+-- Returns the end of the item (character, escape or set) at `at`, or nil if it is unterminated.
 local function item_end(pattern, at)
   local sign = sub(pattern, at, at)
   if sign == '%' then return at < #pattern and at + 1 or nil end
   if sign ~= '[' then return at end
   at = at + 1
   if sub(pattern, at, at) == '^' then at = at + 1 end
-  repeat -- a bracket in the first place is one of the set
+  repeat -- a leading bracket is a member of the set
     if at > #pattern then return nil end
     at = at + (sub(pattern, at, at) == '%' and 2 or 1)
   until sub(pattern, at, at) == ']'
@@ -42,11 +42,11 @@ local function measure(pattern)
     if sign == '(' or sign == ')' then
       at = at + 1
     else
-      if pending then powers, pending = powers + 1, false end -- what follows a repetition can send it back
+      if pending then powers, pending = powers + 1, false end -- an item after a quantifier can cause backtracking
       local escape = sign == '%' and match(pattern, '^[bf]', at + 1)
       local stop = escape == 'b' and at + 3 or item_end(pattern, escape and at + 2 or at)
       if not stop then break end
-      if escape == 'b' then powers = powers + 1 end -- it may walk to the end of the text
+      if escape == 'b' then powers = powers + 1 end -- %b may scan to the end of the text
       local quantifier = not escape and sub(pattern, stop + 1, stop + 1)
       if quantifier == '*' or quantifier == '+' or quantifier == '-' then
         pending, repeated, at = true, repeated + 1, stop + 2
@@ -58,7 +58,7 @@ local function measure(pattern)
     end
   end
   local most
-  if repeated > DEEPEST then
+  if repeated > MAX_QUANTIFIERS then
     most = -1
   elseif powers == from_anywhere and tries == 1 then
     most = huge
@@ -66,7 +66,7 @@ local function measure(pattern)
     most = (STEPS / tries) ^ (1 / (powers > 0 and powers or 1))
     if powers == 0 and tries > STEPS then most = -1 end
   end
-  if known == KNOWN then longest, known = {}, 0 end
+  if known == CACHE_SIZE then longest, known = {}, 0 end
   longest[pattern], known = most, known + 1
   return most
 end
@@ -80,12 +80,12 @@ end
 local function members(item)
   local set = {}
   for code = 0, 255 do
-    if find(char(code), '^' .. item .. '$') then set[code] = true end -- an item '$' must not stand last
+    if find(char(code), '^' .. item .. '$') then set[code] = true end -- the anchor keeps an item '$' literal
   end
   return set
 end
 
--- A pattern in pieces: {kind, …}. What is malformed is an error when the matcher comes to it, and not before.
+-- Parses a pattern into {kind, …} items. A malformed item raises an error only when the matcher reaches it.
 local function parse(pattern)
   local pieces, sets, at = {}, {}, 1
 
@@ -127,8 +127,8 @@ local function parse(pattern)
   return pieces
 end
 
--- Where the pieces from `index` on end if they match at a place of the text, or nil. `captures` has {from, to} for each,
--- `to` being false while it is open, and true for a position.
+-- Matches the items from `index` onward at position `at`. Returns the end position or nil. Each capture is {from, to},
+-- where `to` is false while the capture is open and true for a position capture.
 local function match_here(text, at, pieces, index, captures)
   while true do
     local piece = pieces[index]
@@ -203,7 +203,7 @@ local function match_here(text, at, pieces, index, captures)
   end
 end
 
--- The first match from a place on: where it begins, the place behind it, and its captures.
+-- Finds the first match at or after `at`. Returns its start, the position after it, and its captures.
 local function search(text, at, pieces, anchored)
   for from = at, anchored and at or #text + 1 do
     local captures = {}
@@ -248,7 +248,7 @@ local strings = private.strings
 function strings.find(...)
   local text, pattern, from, plain = ...
   if plain or type(pattern) == 'string' and not find(pattern, '[%^%$%*%+%?%.%(%[%%%-]') then
-    -- Lua compares the whole pattern at each place where its first character is.
+    -- Lua compares the whole pattern at every occurrence of its first character.
     if type(text) == 'string' and type(pattern) == 'string' and #text * #pattern > 100 * STEPS then
       from = first_place(text, from)
       local place = host.find(text, pattern, from - 1)
@@ -275,7 +275,7 @@ end
 
 function strings.gmatch(...)
   local text, pattern = ...
-  -- To gmatch, a '^' is a character like others.
+  -- gmatch treats '^' as a literal.
   if type(pattern) == 'string' and byte(pattern) == 94 then pattern = '%' .. pattern end
   if not takes_long(text, pattern) then return gmatch(...) end
   local pieces, at = parse(pattern), 1
@@ -288,7 +288,7 @@ function strings.gmatch(...)
 end
 strings.gfind = strings.gmatch
 
--- What takes a match's place.
+-- Returns the replacement text for a match.
 local function replacement(with, text, start, stop, captures)
   local whole = sub(text, start, stop - 1)
   local value
@@ -326,7 +326,7 @@ function strings.gsub(...)
     parts[count + 1], parts[count + 2] = sub(text, at, start - 1), replacement(with, text, start, stop, captures)
     count = count + 2
     at = stop
-    if stop == start then -- an empty match: one character stays as it is
+    if stop == start then -- an empty match: copy one character unchanged
       count = count + 1
       parts[count] = sub(text, at, at)
       at = at + 1
@@ -338,6 +338,6 @@ function strings.gsub(...)
 end
 
 function strings.rep(...)
-  if (...) == '' and tonumber((select(2, ...))) then return '' end -- Lua appends nothing, as often as it is asked to
+  if (...) == '' and tonumber((select(2, ...))) then return '' end -- Lua would loop n times, appending nothing
   return rep(...)
 end

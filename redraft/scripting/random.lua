@@ -1,5 +1,5 @@
--- math.random as Redis has it: a sequence of its own, which the same seed begins anew on every machine. It also
--- begins anew when the host has a new seed. Only a draw asks for that, so other scripts pay nothing.
+-- Redis's math.random: a seed yields the same sequence on every machine. The host can also supply a new seed; this is
+-- checked only on a draw, so other scripts pay nothing.
 
 local private, host = ...
 local take_seed = host.take_seed
@@ -45,6 +45,6 @@ end
 function contents.randomseed(...)
   local number = tonumber((...))
   if not number then return randomseed(...) end
-  take_seed() -- the script's own seed counts
+  take_seed() -- discard the host's seed: the script's takes precedence
   seed(number < 0 and -floor(-number) or floor(number))
 end

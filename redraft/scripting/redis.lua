@@ -1,13 +1,13 @@
--- The table `redis`: commands, and what a script may say about itself.
+-- The `redis` table: command execution and the rest of the scripting API.
 
 local private, host = ...
 local select, type, error, unpack, tonumber, tostring = select, type, error, unpack, tonumber, tostring
 local format, concat, find, match = string.format, table.concat, string.find, string.match
 local byte, sub = string.byte, string.sub
 
--- The kinds that the host answers beside a text, where that text is not a plain string reply.
+-- Type tags that the host returns with any text other than a bulk string reply.
 local STATUS, ERROR, OWN_ERROR, STOP = 1, 2, 3, private.STOP
-local MANY = 50 -- from here on words cross the border as one string and their lengths
+local MANY = 50 -- from this count, arguments are passed to Python as one string plus their lengths
 local MAX_BLIND_BYTES = 4096 -- a larger write goes to the host, which may refuse it for lack of memory
 
 local redis = private.add('redis', {
@@ -18,7 +18,7 @@ local redis = private.add('redis', {
 
 local function ask(one, many, ...)
   local a, b, c, d = ...
-  local count, place = select('#', ...), private.place
+  local count, place = select('#', ...), private.invocation
   if count < 5 and count > 0 then
     if type(a) == 'number' then a = format('%.17g', a) end
     if type(b) == 'number' then b = format('%.17g', b) end
@@ -58,24 +58,24 @@ local function answer(raises, value, kind)
   return err
 end
 
--- The host is about to be asked something: it hears of the blind writes before that.
-local function begin_asking()
-  private.asker = private.place
-  answer(true, private.hand_over())
+-- Delivers buffered blind writes before any other host call.
+local function before_host_call()
+  private.last_caller = private.invocation
+  answer(true, private.flush_blind_writes())
 end
 
--- Most commands have two to four words, all of them strings: these go straight to the host.
+-- Most commands have two to four string arguments, which are passed directly to the host.
 local function caller(raises)
   local call, call_many, keep = host.call, host.call_many, private.keep
   return function(...)
     local count, a, b, c, d = select('#', ...), ...
-    local place, blind = private.place, private.blind
-    if blind and blind[a] and count == 3 and place > private.asker and type(b) == 'string' and type(c) == 'string'
+    local place, blind = private.invocation, private.blind
+    if blind and blind[a] and count == 3 and place > private.last_caller and type(b) == 'string' and type(c) == 'string'
       and #b + #c <= MAX_BLIND_BYTES then
       keep(place, b, c)
       return {ok = 'OK'}
     end
-    if private.has_kept then begin_asking() else private.asker = place end
+    if private.has_kept then before_host_call() else private.last_caller = place end
     if count < 5 and type(a) == 'string' and type(b) == 'string' and (count < 3 or type(c) == 'string')
       and (count < 4 or type(d) == 'string') then
       a, b = call(place, ...)
@@ -91,7 +91,7 @@ end
 redis.call, redis.pcall = caller(true), caller(false)
 
 function redis.acl_check_cmd(...)
-  begin_asking()
+  before_host_call()
   return answer(true, ask(host.may_call, host.may_call_many, ...)) == 1
 end
 
@@ -138,9 +138,9 @@ function redis.setresp(...)
   if select('#', ...) ~= 1 then refuse('redis.setresp() requires one argument.') end
   local version = tonumber((...))
   if version ~= 2 and version ~= 3 then refuse('RESP version must be 2 or 3.') end
-  begin_asking()
+  before_host_call()
   private.protocol = version
-  answer(true, host.set_protocol(private.place, version))
+  answer(true, host.set_protocol(private.invocation, version))
 end
 
 function redis.set_repl(...)

@@ -1,6 +1,6 @@
-"""Reply values to Lua values and back, as Redis converts them.
+"""Converts between reply values and Lua values, following Redis.
 
-| reply | Lua after `redis.setresp(3)` | Lua else |
+| reply | Lua after `redis.setresp(3)` | Lua by default |
 |---|---|---|
 | string | string | the same |
 | integer | number | the same |
@@ -36,11 +36,11 @@ from redraft.resp.reply import (
 )
 
 MakeTable = Callable[[Any], Any]
-"""Makes a Lua table of a list or of a dict."""
+"""Converts a list or dict to a Lua table."""
 
 
 def to_lua(value: Any, protocol: int, table: MakeTable) -> Any:
-    """A command's reply as a script sees it. `protocol` is what the script has chosen, 2 or 3."""
+    """Convert a command reply to a Lua value. `protocol` is the script's RESP version, 2 or 3."""
     kind = type(value)
     if kind is bytes or kind is int:
         return value
@@ -58,7 +58,7 @@ def to_lua(value: Any, protocol: int, table: MakeTable) -> Any:
 
 
 def error_text(error: CommandError) -> bytes:
-    """An error's text in bytes, as clients read it."""
+    """Encode an error message as it is sent to clients."""
     return error.text.encode("latin-1", "replace")
 
 
@@ -111,26 +111,27 @@ def _other(value: Any, protocol: int, table: MakeTable) -> Any:
         return bytes(value)
     if isinstance(value, Sequence):
         return to_lua(list(value), protocol, table)
-    raise TypeError(f"{type(value).__name__} is no reply value")
+    raise TypeError(f"cannot convert {type(value).__name__} to a Lua value")
 
 
-# A script's answer that is no string, number or nil comes as a list of parts, in which True announces one of these
-# kinds; what follows is a size, or a text. `run.lua` has the same numbers.
+# A script result other than a string, number or nil arrives as a flat list, in which True is followed by one of these
+# type tags and then a size or text. Keep the tags in sync with `run.lua`.
 _ARRAY, _STATUS, _ERROR, _DOUBLE, _MAP, _SET, _BIG_NUMBER, _VERBATIM, _BOOLEAN = range(9)
 
 
 def from_lua(parts: list[Any]) -> Any:
-    """The reply value that a script's answer is."""
+    """Convert a flattened script result to a reply value."""
     if parts[1] == _ARRAY:
         items = parts[3:]
         kinds = set(map(type, items))
-        if bool not in kinds:  # nothing in it is an array, or null
+        if bool not in kinds:  # no nested arrays or nulls
             return items if kinds == {bytes} else [item if type(item) is bytes else integer(item) for item in items]
     return _read(iter(parts))
 
 
 def from_series(answers: list[Any], parts: list[Any]) -> list[Any]:
-    """The reply values of a series. An answer is a string, a number, True for OK, or False for the next in `parts`."""
+    """Convert a series' results to replies. Each is a string, a number, True for OK, or False for the next value in
+    `parts`."""
     rest = iter(parts)
     return [
         OK if each is True else _read(rest) if each is False else integer(each) if type(each) is float else each
@@ -167,12 +168,12 @@ def _read(parts: Iterator[Any]) -> Any:
 
 
 def status(text: bytes) -> Status:
-    """A status, which is one line."""
+    """Build a status reply, replacing line breaks with spaces."""
     return OK if text == b"OK" else Status(text.replace(b"\r", b" ").replace(b"\n", b" "))
 
 
 def integer(number: float) -> int:
-    """A Lua number as an integer reply: the fraction is cut off; what no 64 bits hold becomes the least of them."""
+    """Truncate a Lua number to an integer. Values outside the 64-bit range become INT64_MIN."""
     if type(number) is int:
         return number
     return int(number) if -(2.0**63) <= number < 2.0**63 else -(2**63)

@@ -1,17 +1,17 @@
--- Runs scripts, and takes what they answer apart.
+-- Runs scripts and flattens their results for Python.
 
 local private = ...
 local select, type, next, rawget, unpack, error, xpcall = select, type, next, rawget, unpack, error, xpcall
 local format, gcinfo = string.format, gcinfo
 local globals, explain = private.globals, private.explain
 
--- An answer leaves as a value of its own, or else as (kind, …). See `replies.py`, which has the same numbers.
+-- A result is returned as a scalar or as (tag, …). Keep the tags in sync with `replies.py` and `state.py`.
 local ERROR, PARTS, STATUS_ALONE = 3, 4, 5
 local ARRAY, STATUS, ERROR_REPLY, DOUBLE, MAP, SET, BIG_NUMBER, VERBATIM, BOOLEAN = 0, 1, 2, 3, 4, 5, 6, 7, 8
-local DEEPEST = 120 -- levels of arrays in arrays
-local AT_ONCE = 200 -- how many values cross the border in one call
+local MAX_DEPTH = 120 -- maximum array nesting
+local VALUES_PER_CALL = 200 -- maximum values passed to Python in one call
 
-local parts, count -- of the answer under way
+local parts, count -- the flattened result being built
 
 local function put(value, depth)
   local kind = type(value)
@@ -34,9 +34,9 @@ local function put(value, depth)
     return
   end
   local at = count
-  parts[at + 1], parts[at + 2], parts[at + 3] = true, ARRAY, 0 -- the last two are known when all is there
+  parts[at + 1], parts[at + 2], parts[at + 3] = true, ARRAY, 0 -- type and size are finalized later
   count = at + 3
-  if depth == DEEPEST then
+  if depth == MAX_DEPTH then
     parts[at + 2], parts[at + 3] = ERROR_REPLY, 'ERR reached lua stack limit'
     return
   end
@@ -116,12 +116,12 @@ local function put_reply(value)
 end
 
 local function take(from)
-  local last = from + AT_ONCE - 1
+  local last = from + VALUES_PER_CALL - 1
   return unpack(parts, from, last < count and last or count)
 end
 
-local current -- the function that runs
-local keys_of_function, argv_of_function -- what it gets, if it is a library's
+local current -- the running function
+local keys_of_function, argv_of_function -- its arguments, if it is a library function
 
 local function answer()
   local value
@@ -133,12 +133,12 @@ local function answer()
     local text = rawget(value, 'ok')
     if type(text) == 'string' and rawget(value, 'err') == nil then return STATUS_ALONE, text end
   end
-  parts, count = {false, false, false, false, false, false, false, false}, 0 -- has room for a short answer
+  parts, count = {false, false, false, false, false, false, false, false}, 0 -- preallocated for a short result
   put_reply(value)
   return PARTS, count, take(1)
 end
 
--- Clears what a run leaves behind, once its answer was taken.
+-- Clears per-invocation state once the result has been fetched.
 local function rest()
   parts, count, current, globals.KEYS, globals.ARGV = nil, 0, nil, nil, nil
   keys_of_function, argv_of_function = nil, nil
@@ -146,15 +146,15 @@ local function rest()
 end
 
 local function whole(...)
-  if count <= AT_ONCE then rest() end
+  if count <= VALUES_PER_CALL then rest() end
   return ...
 end
 
 local function finished(ok, ...)
   if ok then return ... end
   local err = ...
-  if type(err) ~= 'table' then return ERROR, 'ERR ' .. err end -- no memory was left, or no stack, to say where
-  -- The table may be the script's own, and nothing of the script may run from here on.
+  if type(err) ~= 'table' then return ERROR, 'ERR ' .. err end -- out of memory or stack, so there is no location
+  -- The script may have created this table. Use rawget so that none of its metamethods can run.
   local text, source, line = rawget(err, 'err'), rawget(err, 'source'), rawget(err, 'line')
   if type(text) ~= 'string' then text = type(text) == 'number' and text .. '' or 'ERR unknown error' end
   if type(source) ~= 'string' or type(line) ~= 'number' then return ERROR, text end
@@ -176,19 +176,19 @@ local function split(key_count, ...)
 end
 
 local scripts = {} -- functions by SHA-1
-local keys, argv = {}, {} -- what came in portions
+local keys, argv = {}, {} -- arguments received in chunks
 
--- A series is one script that is called again and again, with `key_count` keys among `width` words each time. Each
--- answer is a string, a number, true for the status OK, or false for what comes next in `parts`.
+-- A series calls one script repeatedly, each time with `width` values of which `key_count` are keys. Each result is a
+-- string, a number, true for the status OK, or false for the next value in `parts`.
 local answers
-local began_ns -- when its last call has begun
+local began_ns -- start time of the last invocation
 
-local function run_series(script, is_function, calls, key_count, width, most_kb, clock, most_ns, words)
+local function run_series(script, is_function, calls, key_count, width, max_kb, clock, max_ns, words)
   local before, now_ns = 0, clock()
-  local ends_ns = now_ns + most_ns
+  local ends_ns = now_ns + max_ns
   for place = 1, calls do
     began_ns = now_ns
-    private.place, private.protocol = place, 2
+    private.invocation, private.protocol = place, 2
     local keys_now = key_count == 1 and {words[before + 1]} or {unpack(words, before + 1, before + key_count)}
     local argv_now = width == key_count + 1 and {words[before + width]}
       or {unpack(words, before + key_count + 1, before + width)}
@@ -203,15 +203,15 @@ local function run_series(script, is_function, calls, key_count, width, most_kb,
     if kind == 'table' and rawget(value, 'ok') == 'OK' and rawget(value, 'err') == nil then
       value = true
     elseif kind == 'string' then
-      most_kb = most_kb - #value / 1024
+      max_kb = max_kb - #value / 1024
     elseif kind ~= 'number' then
-      most_kb = most_kb - put_reply(value) / 1024
+      max_kb = max_kb - put_reply(value) / 1024
       value = false
     end
     answers[place], before = value, before + width
     if private.has_coroutines then private.forget_coroutines() end
     now_ns = clock()
-    if now_ns >= ends_ns or gcinfo() > most_kb then return end
+    if now_ns >= ends_ns or gcinfo() > max_kb then return end
   end
 end
 
@@ -221,13 +221,13 @@ return {
     scripts[sha] = chunk
     return problem
   end,
-  -- Keys and arguments that are too many for one call come before it.
+  -- Receives keys and arguments in advance when there are too many for one call.
   add = function(key_count, ...)
     local more_keys, more_argv = split(key_count, ...)
     for i = 1, #more_keys do keys[#keys + 1] = more_keys[i] end
     for i = 1, #more_argv do argv[#argv + 1] = more_argv[i] end
   end,
-  -- `name` is that of a library's function, or false for a script; `key_count` is nil if the words came before.
+  -- `name` is a library function's name, or false for a script. `key_count` is nil if `add` supplied the arguments.
   run = function(sha, name, key_count, ...)
     private.begin()
     private.protocol = 2
@@ -243,24 +243,23 @@ return {
     count = 0
     return whole(finished(xpcall(answer, explain)))
   end,
-  -- Ends with the first call that fails, and answers its error; or early, when more than `most_kb` are in use or
-  -- `most_ns` have passed.
-  run_series = function(sha, name, calls, key_count, width, most_kb, clock, most_ns, blind, ...)
+  -- Stops at the first failing call and returns its error. Also stops when memory exceeds `max_kb` or after `max_ns`.
+  run_series = function(sha, name, calls, key_count, width, max_kb, clock, max_ns, blind, ...)
     private.begin()
-    private.begin_keeping(blind)
+    private.begin_buffering(blind)
     parts, count, answers = {}, 0, {}
     local script, words = name and private.function_of(sha, name) or scripts[sha], {...}
     return finished(xpcall(function()
-      return run_series(script, name, calls, key_count, width, most_kb, clock, most_ns, words)
+      return run_series(script, name, calls, key_count, width, max_kb, clock, max_ns, words)
     end, explain))
   end,
   end_series = function()
-    private.hand_over()
-    private.begin_keeping(nil)
+    private.flush_blind_writes()
+    private.begin_buffering(nil)
   end,
-  -- How many parts the last series has left, when its last call has begun, and an answer for each call that began.
+  -- Returns the size of `parts`, the start time of the last invocation, and the result of each started invocation.
   answers = function()
-    local all, begun, last_ns = answers or {}, private.place, began_ns
+    local all, begun, last_ns = answers or {}, private.invocation, began_ns
     private.begin()
     answers, began_ns = nil, nil
     return count or 0, last_ns, unpack(all, 1, begun)

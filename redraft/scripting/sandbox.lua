@@ -1,7 +1,7 @@
--- What scripts see: the globals of Redis 7.0, and nothing besides.
+-- The sandbox, which exposes exactly the globals of Redis 7.0.
 --
--- Lua 5.1 has no read-only tables, so a script sees an empty table in the place of each of Redis's: reads go to the table
--- behind it, writes are refused. Whatever could look or write past that is replaced here.
+-- Lua 5.1 has no read-only tables, so scripts get empty proxy tables that forward reads and reject writes. Every
+-- function that could bypass a proxy is replaced here.
 
 local private = ...
 local type, error, pairs, setfenv, rawget, load, tonumber = type, error, pairs, setfenv, rawget, load, tonumber
@@ -12,10 +12,10 @@ local native = {next = next, unpack = unpack, insert = table.insert, rawset = ra
 local create, resume, wrap = coroutine.create, coroutine.resume, coroutine.wrap
 local READONLY = 'Attempt to modify a readonly table'
 
--- Tables that cannot be changed ----------------------------------------------------------------------------------------
+-- Read-only tables -----------------------------------------------------------------------------------------------------
 
-local behind = {} -- of each table that scripts see, the one that it shows
-local metatables = {} -- of each of those, what getmetatable answers
+local targets = {} -- proxy -> underlying table
+local metatables = {} -- proxy -> the result of getmetatable
 
 local function refuse()
   error(READONLY, 2)
@@ -23,16 +23,16 @@ end
 
 local function readonly(contents, metatable)
   local shown = {}
-  behind[shown], metatables[shown] = contents, metatable
+  targets[shown], metatables[shown] = contents, metatable
   return setmetatable(shown, {__index = contents, __newindex = refuse})
 end
 private.readonly = readonly
 
 function private.shown(t)
-  return behind[t] or t
+  return targets[t] or t
 end
 
--- cjson.null, which is a null pointer in Redis. `newproxy` makes the only other value that is like nothing else.
+-- cjson.null is a null pointer in Redis. `newproxy` is the only way to create a distinct userdata value in Lua.
 local null = newproxy(true)
 getmetatable(null).__tostring = function() return 'userdata: (nil)' end
 private.null = null
@@ -50,7 +50,7 @@ end
 local strict = {__index = nonexistent}
 private.meta_of_globals = readonly(strict)
 
--- Makes it an error to read from a table what is not there.
+-- Makes reading a missing key an error.
 function private.strict(contents)
   return setmetatable(contents, strict)
 end
@@ -59,11 +59,11 @@ private.strict(globals)
 local environment = readonly(globals, private.meta_of_globals)
 private.environment = environment
 
--- An environment that shows one table or another, and the function that says which.
+-- Returns a proxy environment and a function that switches its underlying table.
 function private.changing()
   local shown = readonly({}, private.meta_of_globals)
   local metatable = getmetatable(shown)
-  return shown, function(contents) behind[shown], metatable.__index = contents, contents end
+  return shown, function(contents) targets[shown], metatable.__index = contents, contents end
 end
 
 -- Lua's functions ------------------------------------------------------------------------------------------------------
@@ -87,38 +87,38 @@ globals.__redis__err__handler = private.explain
 
 function globals.next(...)
   local t, key = ...
-  if behind[t] then return native.next(behind[t], key) end
+  if targets[t] then return native.next(targets[t], key) end
   return native.next(...)
 end
 
 function globals.pairs(...)
   local t = ...
-  if behind[t] then return globals.next, t, nil end
+  if targets[t] then return globals.next, t, nil end
   return pairs(...)
 end
 
 function globals.rawget(...)
   local t, key = ...
-  if behind[t] then return rawget(behind[t], key) end
+  if targets[t] then return rawget(targets[t], key) end
   return rawget(...)
 end
 
 function globals.rawset(...)
-  if behind[...] then error(READONLY, 0) end
+  if targets[...] then error(READONLY, 0) end
   return native.rawset(...)
 end
 
 function globals.getmetatable(...)
-  if behind[...] or (...) == null then return metatables[...] end
+  if targets[...] or (...) == null then return metatables[...] end
   return getmetatable(...)
 end
 
 function globals.setmetatable(...)
-  if behind[...] then error(READONLY, 0) end
+  if targets[...] then error(READONLY, 0) end
   return setmetatable(...)
 end
 
--- The C int that Lua's functions make of an argument on x86-64: its lowest 32 bits. Nil if the argument is no number.
+-- Converts an argument to a C int as Lua does on x86-64, keeping the low 32 bits. Returns nil for a non-number.
 local function c_int(value)
   local n = tonumber(value)
   if not n then return nil end
@@ -137,11 +137,11 @@ function globals.unpack(...)
   return native.unpack(t, first, last)
 end
 
--- Garbage is collected whole, whenever memory has doubled: in small steps, scripts that join long strings would reach the
--- limit before the first collection ends.
+-- Run a full collection whenever memory doubles. With incremental collection, scripts that concatenate long strings
+-- would hit the limit before the first cycle ends.
 collectgarbage('setstepmul', 0)
 
--- Options that would outlast the script are accepted, and change nothing.
+-- Options whose effect would outlive the script are accepted but ignored.
 function globals.collectgarbage(...)
   local option = ...
   if option == 'stop' or option == 'restart' then return 0 end
@@ -149,17 +149,17 @@ function globals.collectgarbage(...)
   return native.collectgarbage(...)
 end
 
--- Compiles Lua text for scripts. Bytecode is refused: what nobody compiled can read and write any memory. While Lua 5.1.5
--- parses, nothing but its caller holds on to the chunk's name (CVE-2025-49844), so `name` is a local until the end.
+-- Compiles Lua source. Bytecode is rejected, because crafted bytecode can access arbitrary memory. Lua 5.1.5 does not
+-- protect the chunk name from collection while parsing (CVE-2025-49844), so `name` must stay in a local.
 local function compile(source, name, environment_of_chunk)
   name = match(name, '^%Z*')
   if sub(source, 1, 1) == '\27' then source = ' ' .. source end
   local chunk, problem = loadstring(source, name)
   if not chunk then return nil, problem, name end
-  local mended, what = private.mend(dump(chunk), source)
-  if what == private.STOP then private.stop(mended) end
-  if what then return nil, mended end
-  if mended then chunk = loadstring(mended, name) end
+  local patched, what = private.patch_bytecode(dump(chunk), source)
+  if what == private.STOP then private.stop(patched) end
+  if what then return nil, patched end
+  if patched then chunk = loadstring(patched, name) end
   return setfenv(chunk, environment_of_chunk), nil, name
 end
 private.compile = compile
@@ -167,7 +167,7 @@ private.compile = compile
 function globals.loadstring(...)
   local source, name = ...
   if type(source) ~= 'string' or name ~= nil and type(name) ~= 'string' then
-    loadstring(...) -- raises an error, or takes a number for a string
+    loadstring(...) -- raises an error, or accepts a number as a string
     source, name = source .. '', name and name .. ''
   end
   local chunk, problem = compile(source, name or source, environment)
@@ -191,8 +191,8 @@ end
 
 -- Coroutines -----------------------------------------------------------------------------------------------------------
 
--- In Lua 5.1 a hook belongs to one coroutine, and its C stack is counted for each: both are set right here.
-local DEEPEST = 190
+-- In Lua 5.1, hooks and C stack depth are per coroutine. These wrappers apply both across coroutines.
+local MAX_DEPTH = 190
 local depth = 0
 local hooks -- Lua's table of hooks by coroutine, which Lua never clears
 local hook_of_main
@@ -226,7 +226,7 @@ local function resumed(...)
 end
 
 local function resume_counted(...)
-  if depth >= DEEPEST then return false, 'C stack overflow' end
+  if depth >= MAX_DEPTH then return false, 'C stack overflow' end
   depth = depth + 1
   return resumed(resume(...))
 end
@@ -245,24 +245,24 @@ function coroutines.wrap(...)
   return function(...) return unwrapped(resume_counted(thread, ...)) end
 end
 
--- Libraries of Lua's ---------------------------------------------------------------------------------------------------
+-- Standard libraries ---------------------------------------------------------------------------------------------------
 
 local tables = add('table', table)
 
 function tables.insert(...)
   local t, place, value = ...
-  if behind[t] then error(READONLY, 0) end
+  if targets[t] then error(READONLY, 0) end
   place = select('#', ...) == 3 and type(t) == 'table' and c_int(place)
   if not place or #t - place < 1e6 then return native.insert(...) end
-  -- So many elements are moved here, as Lua would move them, so that the script can be ended meanwhile.
+  -- Shift this many elements in Lua instead of C, so that the script can still be killed.
   for i = #t + 1, place + 1, -1 do native.rawset(t, i, rawget(t, i - 1)) end
   native.rawset(t, place, value)
 end
 
 function tables.foreach(...)
   local t, f = ...
-  if not behind[t] then return foreach(...) end
-  for key, value in pairs(behind[t]) do
+  if not targets[t] then return foreach(...) end
+  for key, value in pairs(targets[t]) do
     local result = f(key, value)
     if result ~= nil then return result end
   end

@@ -1,6 +1,7 @@
-"""A script's source and what its first line says.
+"""Script sources and shebang parsing.
 
-A script may begin with a shebang, `#!lua flags=no-writes,allow-stale`; a library must: `#!lua name=mylib`.
+A shebang is optional for a script (`#!lua flags=no-writes,allow-stale`) and required for a library (`#!lua
+name=mylib`).
 """
 
 from __future__ import annotations
@@ -16,22 +17,22 @@ FLAGS = frozenset({"no-writes", "allow-oom", "allow-stale", "no-cluster", "allow
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """A script that was found to compile. Scripts are equal if their sources are."""
+    """A script that compiled successfully. Scripts with the same source are equal."""
 
     sha: str
     """The SHA-1 of the source, 40 lower-case hexadecimal digits."""
     source: bytes
     flags: frozenset[str] | None
-    """What the shebang says; None without one, and then the script may do all that Redis before 7.0 let it."""
+    """The shebang flags, or None without a shebang, in which case the rules from before Redis 7.0 apply."""
 
 
 def sha1(source: bytes) -> str:
-    """A script's name."""
+    """Return the SHA-1 hex digest that identifies a script."""
     return hashlib.sha1(source, usedforsecurity=False).hexdigest()
 
 
 def flags_of(source: bytes) -> frozenset[str] | None:
-    """The flags that a script's shebang names. Raises CommandError."""
+    """Parse a script's shebang flags. Returns None without a shebang. Raises CommandError."""
     if not source.startswith(b"#!"):
         return None
     flags: set[str] = set()
@@ -47,7 +48,7 @@ def flags_of(source: bytes) -> frozenset[str] | None:
 
 
 def shebang_options(source: bytes, kind: str) -> list[str]:
-    """The words after `#!lua`; none without a shebang. Raises CommandError."""
+    """Return the options after `#!lua`, if there is a shebang. Raises CommandError."""
     if not source.startswith(b"#!"):
         return []
     line, newline, _ = source.partition(b"\n")
@@ -63,5 +64,5 @@ def shebang_options(source: bytes, kind: str) -> list[str]:
 
 
 def body(source: bytes) -> bytes:
-    """The Lua text, with an empty line in the shebang's place so that errors name the right lines."""
+    """Return the source with its shebang blanked out, which preserves line numbers in errors."""
     return source[source.index(b"\n") :] if source.startswith(b"#!") else source

@@ -1,18 +1,15 @@
-"""One Lua state: its memory, and the border between it and Python.
+"""One Lua state: its memory limit and the boundary between Lua and Python.
 
-lupa calls Lua's interface outside protected calls whenever it passes a value: if memory is at its limit then, Lua
-prints PANIC and ends the process, or jumps out of Python's frames. So each crossing first makes sure of room
-(`_has_room`), or is made without a limit. Only strings, numbers and truth values come out of Lua, for which it
-allocates nothing.
+lupa passes values through unprotected Lua API calls. If one hits the memory limit, Lua panics and ends the process, or
+longjmps across Python frames. Every transfer therefore checks for free memory first (`_has_room`) or lifts the limit.
+Only strings, numbers and booleans leave Lua, which requires no Lua allocation.
 
-No exception may pass through Lua either: scripts could catch it, and reach all of Python by its attributes. What a host
-raises is kept here, the script is stopped, and it is raised when Lua has returned.
+Python exceptions must never enter Lua: a script could catch one and escape the sandbox through its attributes. A host
+exception is stored, the script is aborted, and the exception is re-raised after Lua returns.
 
-To cross the border takes longer than most scripts do. So calls of one script that follow each other cross it together,
-as a *series*; the host hears that another has begun when that first asks it something. Lua looks at the clock
-behind each call, and ends the series when its time is over: so only its last call can have taken long.
-
-The file is long because every way across the border must keep the same rules of memory and of errors.
+Entering Lua costs more than running most scripts, so consecutive calls of one script are batched into a *series*. The
+host learns of each new invocation at its first host call. Lua checks the time budget after each invocation, so only the
+last one in a series can be slow.
 """
 
 from __future__ import annotations
@@ -35,32 +32,32 @@ FILES = (
     "blind", "errors", "sandbox", "patterns", "random", "bit", "floats", "cjson", "cmsgpack", "struct",
     "redis", "libraries", "run",
 )  # fmt: skip
-"""The Lua files of this folder, in the order in which they build on one another."""
+"""The Lua modules of this package, in dependency order."""
 HERE = b"=redraft"
 PATTERN_STEPS = 10**8
-"""How long Lua's own pattern matcher may take, which cannot be interrupted: less than half a second."""
+"""Step limit for Lua's native pattern matcher, which cannot be interrupted: under half a second."""
 INTERVAL = 10_000
-"""Instructions between two calls of the hook: a tenth of a millisecond, or much more where each joins long strings."""
+"""Instructions between hook calls: about 0.1 ms, or much longer if they concatenate long strings."""
 ROOM_BYTES = 256 * 1024
-"""What must be free whenever a value is passed, besides the value: more than Lua may need to take it."""
+"""Free memory required in addition to a value passed to Lua, to cover any allocation overhead."""
 SERIES_BYTES = 256 * 1024
-"""So much memory the other calls of a series may hold while one runs."""
+"""Memory that the other invocations in a series may hold while one runs."""
 
 AT_ONCE = 200
-"""How many words of a script come in one call."""
+"""Maximum number of values passed to or from Lua in one call."""
 OUT_OF_MEMORY = b"ERR not enough memory"
 
 _STATUS, _ERROR, _OWN_ERROR, _STOP = 1, 2, 3, 4
-"""The kinds of text that the host answers to `redis.call`; redis.lua has the same numbers."""
+"""Type tags for text that the host returns to `redis.call`. Keep in sync with redis.lua."""
 _OK = b"OK", _STATUS
 _FAILED = 3
-"""The first of several values that a run answers when it has failed; run.lua has the same number."""
+"""Result tag for a failed script. Keep in sync with run.lua."""
 _STATUS_ALONE = 5
-"""The first of two values that a run answers, if the other one is a status."""
+"""Result tag for a lone status reply."""
 
 
 class Failed(NamedTuple):
-    """A script that ended with an error: its text, and the place in which source it happened, if known."""
+    """A script error: its message and, if known, source name and line."""
 
     text: bytes
     source: bytes | None = None
@@ -68,8 +65,8 @@ class Failed(NamedTuple):
 
 
 class Series(NamedTuple):
-    """Calls of one script or function that have equally many keys and arguments: `AT_ONCE` words in all at most, and
-    as many calls."""
+    """A batch of calls to one script or function, all with the same key and argument counts. Both the number of calls
+    and the total number of values are limited to `AT_ONCE`."""
 
     calls: int
     key_count: int
@@ -78,11 +75,11 @@ class Series(NamedTuple):
     """The keys and arguments of the first call, then those of the second, and so on."""
     monotonic_ns: Callable[[], int]
     most_ns: int
-    """No further call begins when the series has taken so long."""
+    """The time budget. No further call starts once it is spent."""
     on_last_call: Callable[[int], None]
-    """Called when the series has ended, with the time at which its last call began."""
+    """Called after the series with the start time of its last call."""
     blind: bytes | None = None
-    """The name, in lower case, of a command whose calls the host takes later (`Host.write_blindly`)."""
+    """Lowercase name of the command that Lua may buffer as a blind write (`Host.write_blindly`)."""
 
 
 class State:
@@ -94,15 +91,15 @@ class State:
         self._memory_limit = memory_limit
         self._half = memory_limit // 2
         self._collect_at = self._half
-        """From how many bytes on a step collects garbage. Lua itself does so only when what it uses has doubled."""
+        """Memory usage above which a step collects garbage. Lua itself collects only when usage has doubled."""
         self._host: Host | None = None
         self._failure: BaseException | None = None
-        """What the host raised, other than CommandError."""
+        """A host exception other than CommandError, to re-raise after Lua returns."""
         self._protocol = 2
         self._place = 1
-        """Which call of a series the host has heard of last, counted from 1."""
+        """The 1-based index in the series of the invocation last reported to the host."""
         self._blind_words = 0
-        """How many words of the series's blind writes the host has taken."""
+        """The number of values in the blind write buffer already delivered to the host."""
         runtime = self._runtime = LuaRuntime(
             encoding=None,
             register_eval=False,
@@ -120,7 +117,7 @@ class State:
                 b"STEPS": PATTERN_STEPS,
                 b"STOP": _STOP,
                 b"step": self._step,
-                b"mend": self._mend,
+                b"patch_bytecode": self._mend,
             }
         )
         host = runtime.table_from(
@@ -152,7 +149,7 @@ class State:
         runtime.set_max_memory(memory_limit)
 
     def compile(self, sha: bytes, source: bytes, name: bytes) -> bytes | None:
-        """Compile a script and keep it under its SHA-1. Answers what is wrong with it, or None."""
+        """Compile a script and cache it by SHA-1. Returns an error message, or None on success."""
         if not self._has_room(8 * len(source)):
             return OUT_OF_MEMORY
         try:
@@ -163,9 +160,10 @@ class State:
         return problem
 
     def load(self, sha: bytes, source: bytes, host: Host) -> bytes | list[Any]:
-        """Load a library and keep it under its SHA-1.
+        """Load a library and cache it by SHA-1.
 
-        Answers what is wrong with it, or name, flags (with spaces between) and description (or False) of each function.
+        Returns an error message, or a flat list of each function's name, space-separated flags, and description or
+        False.
         """
         if not self._has_room(8 * len(source)):
             return OUT_OF_MEMORY
@@ -181,7 +179,7 @@ class State:
         return list(answer[1:]) if type(answer) is tuple else answer or []
 
     def run(self, sha: bytes, function: bytes | None, keys: list[bytes], argv: list[bytes], host: Host) -> Any:
-        """Run a compiled script, or a function of a loaded library. Answers a reply value, or a `Failed`."""
+        """Run a compiled script or a loaded library function. Returns a reply value or a `Failed`."""
         self._host, self._failure, self._protocol = host, None, 2
         self._collect_at = self._half
         words = keys + argv
@@ -207,11 +205,10 @@ class State:
         return answer
 
     def run_series(self, sha: bytes, function: bytes | None, series: Series, host: Host) -> list[Any]:
-        """As `run` for the first calls of a series: it ends with one that fails, when the answers take much memory,
-        and when its time is over.
+        """Run a series until it completes, a call fails, or its memory or time budget is spent.
 
-        Answers what those have answered; for the last one that may be a `Failed`, or what the host has raised. Answers
-        nothing where there is little room for the words.
+        Returns the results of the executed calls; the last may be a `Failed` or a host exception. Returns an empty list
+        if there is too little memory for the arguments.
         """
         calls, key_count, words, monotonic_ns, most_ns, on_last_call, blind = series
         most_bytes = self._used_bytes() + SERIES_BYTES
@@ -227,8 +224,8 @@ class State:
         except LuaMemoryError:
             self.exhausted = True
             failed = _FAILED, OUT_OF_MEMORY
-        self._runtime.set_max_memory(0)  # what has been done is answered, whatever the last call has left
-        self._collect_at = 1 << 62  # a collection would bring the limit back
+        self._runtime.set_max_memory(0)  # completed calls need their replies even if memory ran out
+        self._collect_at = 1 << 62  # a collection would restore the limit
         self._end_series()
         self._host, self._place, self._blind_words = None, 1, 0
         count, began_ns, *answers = self._answers()
@@ -250,7 +247,7 @@ class State:
         return from_lua(self._all_parts(list(answer[2:]), answer[1]))
 
     def _all_parts(self, parts: list[Any], count: int) -> list[Any]:
-        """Fetch those parts of an answer that are still in Lua."""
+        """Fetch the rest of a flattened result from Lua."""
         while len(parts) < count:
             more = self._more(len(parts) + 1)
             parts += more if type(more) is tuple else (more,)
@@ -258,15 +255,15 @@ class State:
         return parts
 
     def memory_bytes(self) -> int:
-        """What Lua holds."""
+        """Return Lua's memory usage."""
         return self._used_bytes()
 
     def is_crowded(self) -> bool:
-        """Whether what earlier scripts left behind, compiled or in a library's variables, takes half of the memory."""
+        """Whether compiled code and library variables occupy more than half of the memory limit."""
         return self._used_bytes() > self._half and self._collect() > self._half
 
     def close(self) -> None:
-        """Let go of Lua's memory, which takes as long as there is much of it."""
+        """Free the Lua state, in time proportional to its size."""
         del self._runtime, self._used_bytes, self._compile, self._load, self._add, self._run, self._more, self._rest
         del self._run_series, self._end_series, self._answers
 
@@ -277,12 +274,12 @@ class State:
         used = self._collect()
         if used + size + max(ROOM_BYTES, self._memory_limit // 16) <= self._memory_limit:
             return True
-        self._runtime.set_max_memory(used + ROOM_BYTES)  # for the text that says so
+        self._runtime.set_max_memory(used + ROOM_BYTES)  # leave memory for the error message
         self.exhausted = True
         return False
 
     def _collect(self) -> int:
-        """Collect garbage. Answers how many bytes are used then."""
+        """Collect garbage and return the bytes still in use."""
         runtime = self._runtime
         runtime.set_max_memory(0)
         runtime.gccollect()
@@ -294,7 +291,7 @@ class State:
     def _table(self, contents: Any) -> Any:
         return self._runtime.table_from(contents)
 
-    # What Lua calls. Each answers a value, or a text and what it is. Whatever is a string goes through `_text`.
+    # Callbacks from Lua. Each returns a value or (text, type tag). Every string must go through `_text`.
 
     def _text(self, text: bytes, kind: int | None = None) -> Any:
         if not self._has_room(len(text)):
@@ -302,14 +299,14 @@ class State:
         return text if kind is None else (text, kind)
 
     def _ask(self, question: Callable[..., Any], *words: Any) -> Any:
-        """What the host answers, as Lua takes it. No exception passes."""
+        """Call the host and convert the result for Lua. Never raises."""
         try:
             return self._for_lua(question(*words))
         except BaseException as error:  # noqa: BLE001 - raised again when Lua has returned
             return self._refusal(error)
 
     def _call(self, place: int, *argv: bytes) -> Any:
-        """As `_ask` for a command; flat, since nearly all that scripts ask is this."""
+        """Execute a command. This inlines `_ask`, because it is by far the most frequent callback."""
         assert self._host is not None
         try:
             if place != self._place:
@@ -323,7 +320,7 @@ class State:
             return self._refusal(error)
 
     def _write_blindly(self, start: int, words: tuple[Any, ...]) -> None:
-        """Take blind writes as blind.lua has them; the first of the words has this position among all."""
+        """Deliver (invocation, key, value) triples from blind.lua. `start` is their offset in its buffer."""
         assert self._host is not None
         if words := words[self._blind_words - start :]:
             self._blind_words += len(words)
@@ -331,7 +328,7 @@ class State:
             self._host.write_blindly(self._place - 1, words[1::3], words[2::3])
 
     def _turn_to(self, place: int) -> None:
-        """Tell the host which call of a series asks, if that is news."""
+        """Notify the host if the current invocation in the series has changed."""
         if place != self._place and self._host is not None:
             self._place, self._protocol = place, 2
             self._host.begin(place - 1)
@@ -390,18 +387,18 @@ class State:
         return None if chunk is None else self._text(chunk)
 
     def _step(self, place: int) -> Any:
-        """Called between instructions: answers nothing, or a text and that the script must end with it."""
+        """The instruction hook. Returns an error message and tag if the script must abort, else a falsy value."""
         if self._used_bytes() > self._collect_at:
             self._collect()
         return None if self._host is None else self._ask(self._turn_to, place) or self._ask(self._host.step)
 
 
 def _refuse(*_: Any) -> Any:
-    raise AttributeError("scripts see nothing of Python")
+    raise AttributeError("scripts cannot access Python attributes")
 
 
 def _apart(words: bytes, sizes: bytes) -> list[bytes]:
-    """Words that came as one string and their lengths."""
+    """Split concatenated arguments by their space-separated lengths."""
     found, start = [], 0
     for size in map(int, sizes.split()):
         found.append(words[start : start + size])

@@ -1,4 +1,4 @@
--- C structures as strings: the library `struct` of Lua's authors, with the limits that Redis gave it.
+-- The `struct` library for packing C structures into strings, with Redis's limits.
 
 local private = ...
 local select, type, tonumber, unpack = select, type, tonumber, unpack
@@ -8,15 +8,15 @@ local raise, both = private.raise, private.both
 
 local SIZES = {b = 1, B = 1, h = 2, H = 2, l = 8, L = 8, T = 8, f = 4, d = 8, x = 1}
 local INT_MAX = 2 ^ 31 - 1
-local LONGEST = 32 -- bytes of an integer
+local MAX_INTEGER_BYTES = 32 -- maximum integer size in bytes
 
 local function is_power_of_2(n)
   while n > 1 do n = n / 2 end
   return n == 1
 end
 
--- Walks over a format: calls `handle` for each option that has data, which answers the position behind it, and `check` for
--- the others.
+-- Iterates over a format. Calls `handle`, which returns the next position, for options with data, and `check` for the
+-- others.
 local function walk(format, name, position, handle, check)
   local at, little, alignment = 1, true, 1
 
@@ -43,27 +43,27 @@ local function walk(format, name, position, handle, check)
       local size = SIZES[option]
       if option == 'i' or option == 'I' then
         size = count(4)
-        if size > LONGEST then raise('integral size %d is larger than limit of %d', size, LONGEST) end
+        if size > MAX_INTEGER_BYTES then raise('integral size %d is larger than limit of %d', size, MAX_INTEGER_BYTES) end
       elseif option == 'c' then
         size = count(1)
       elseif option == 's' then
         size = 0
       elseif not size and name == 'size' and find(option, '^%w') then
-        size = 0 -- Redis's size has no objection to letters without a meaning
+        size = 0 -- Redis's struct.size ignores unknown letters
       elseif not size then
         private.bad_argument(1, name, "invalid format option '" .. option .. "'")
       end
       local padding = 0
       if size > 0 and option ~= 'c' then
         local unit = size > alignment and alignment or size
-        padding = both(unit - both(position % 2 ^ 32, unit - 1), unit - 1) -- Redis's way, for units that are no power of two
+        padding = both(unit - both(position % 2 ^ 32, unit - 1), unit - 1) -- as Redis, even for non-powers of two
       end
       position = handle(option, size, position + padding, padding, little)
     end
   end
 end
 
--- Two's complement in so many bytes, least significant first; what is above 64 bits is zero.
+-- Encodes `size` bytes of little-endian two's complement. Bits above 64 are zero.
 local function integer_bytes(n, size)
   if n ~= n or n < -2 ^ 63 or n >= 2 ^ 64 then n = n < 0 and -2 ^ 63 or 0 end
   n = n < 0 and -floor(-n) or floor(n)
