@@ -25,7 +25,7 @@ SLOT_COUNT = 16384
 
 def group_name(group: int) -> str:
     """Return a group's name for messages."""
-    return "the config group" if group == CONFIG_GROUP else f"shard {group}"
+    return "the metadata group" if group == CONFIG_GROUP else f"shard {group}"
 
 
 MOST_SHARDS = 1024
