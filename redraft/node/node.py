@@ -19,33 +19,297 @@ does not load, is not paused, and has no monitors.
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Callable, Mapping
+from functools import partial
 from random import Random
+from typing import Any
 
+from redraft.cluster.metadata_group import ConfigGroup
 from redraft.commands.table import CommandTable
 from redraft.common.clock import Clock
 from redraft.config.settings import Settings
-from redraft.ids import FIRST_SHARD_GROUP, NodeId
+from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, SLOT_COUNT, GroupId, Index, NodeId
+from redraft.keyspace.key_cursors import KeyCursors
+from redraft.keyspace.ownership import Ownership
+from redraft.levels import NEWEST
+from redraft.node.admission.session_commands import CallContext
+from redraft.node.base.events import Event
+from redraft.node.base.shared_config import SharedConfig
+from redraft.node.base.slot_map import place_of
+from redraft.node.clients.incremental import Steps
+from redraft.node.clients.migrate_request import Carrier, NoCarrier
 from redraft.node.clients.session import Session
-from redraft.node.shards.context import Side
+from redraft.node.clients.sync_request import Copier, NoCopier
+from redraft.node.loop.busy_input import BusyInput
+from redraft.node.loop.client_input import Input
+from redraft.node.loop.disk_quota import DiskWatch
+from redraft.node.loop.live_settings import follow_settings
+from redraft.node.loop.log_repair import LogRepair
+from redraft.node.loop.peer_input import Incoming
+from redraft.node.loop.quiescence import Resting
+from redraft.node.loop.raft_timing import Pace, raft_config
+from redraft.node.loop.shutdown import Stopping
+from redraft.node.loop.ticker import RaftClock
+from redraft.node.migration.manager import Moving
+from redraft.node.migration.payload_elision import Abridging
+from redraft.node.migration.slot_recovery import Settling
+from redraft.node.placement.auto_split import Splitting
+from redraft.node.placement.leader_balancer import Balance
+from redraft.node.placement.membership import Membership
+from redraft.node.placement.reconciler import Placing
+from redraft.node.routing.pipeline_batcher import Pools
+from redraft.node.routing.scatter_gather import Spreads
+from redraft.node.routing.shard_router import Switch
+from redraft.node.shards.context import Side, Stored
 from redraft.node.shards.ready_loop import Persist
+from redraft.node.shards.services import Factories, NodeServices
+from redraft.node.transport.clock_messages import ClockWord
+from redraft.raft.config import RaftConfig
+from redraft.raft.log import LogStorage
+from redraft.raft.member import RaftNode
+from redraft.raft.messages import OUTSIDE, ConfState
+
+NO_SLOTS = Ownership(())
+DEFAULT_FACTORIES = Factories()
+OpenShard = Callable[[GroupId, ConfState], tuple[LogStorage, Stored]]
+"""Creates the log and the image of a new shard with the given initial members."""
+
+log = logging.getLogger("redraft.node")
 
 
-class Node(Side):
-    """One node, as `composition.new_node` makes it. All methods are called from one thread."""
+class Node(NodeServices[Side]):
+    """A node with its shards. All methods are called from one thread; `lifecycle` starts and stops it."""
 
-    def __init__(self, settings: Settings, clock: Clock, random: Random, table: CommandTable) -> None:
-        super().__init__(settings, clock, random, table)
-        self.whole = self
-        self.switch = None
-        self.sides = [self]
-        self.visited = [self]
-        self.awake = self.in_turn = [self]
+    def __init__(
+        self,
+        settings: Settings,
+        clock: Clock,
+        random: Random,
+        table: CommandTable,
+        node_id: NodeId,
+        logs: Mapping[GroupId, LogStorage],
+        stored: Mapping[GroupId, Stored],
+        *,
+        open_shard: OpenShard,
+        first_shards: int = 0,
+        level: int = NEWEST,
+        fixed_raft_config: RaftConfig | None = None,
+        factories: Factories = DEFAULT_FACTORIES,
+    ) -> None:
+        """Build a node on the logs and images of its groups.
+
+        `first_shards` is the number of shards at bootstrap, if fewer than now. `level` is the newest feature level that
+        the node supports. `fixed_raft_config` overrides the Raft configuration derived from the settings.
+        """
+        self._open_shard = open_shard
+        self._factories = factories
+        self._fixed_raft_config = fixed_raft_config
+        self._first_shards = first_shards or len(stored)
         self._persists_since_ns = 0
+        run_id = f"{random.getrandbits(160):040x}"
+        timing = fixed_raft_config or raft_config(settings, node_id, len(stored))
+        config = ConfigGroup(RaftNode(timing, logs[CONFIG_GROUP], Index(0), random=random), level)
+        table = CommandTable(table)
+        table.rename(settings.rename_command)
+        super().__init__(settings, clock, random, table, config, run_id, self._first_shards, factories)
+
+        # Routing between shards.
+        self.spreads = Spreads(self, self.desk, self.limits, self.slot_map)
+        self.pools = Pools(self, self.desk, self.limits, self.observer, self.slot_map, self.turns)
+        self.switch: Switch | None = None
+        """Routes commands by key; None while one shard owns all slots."""
+
+        # Migration and placement.
+        self.abridging = Abridging(self)
+        self.moving = Moving(self, self.abridging, self.changes, self.desk, self.peers, self.slot_map)
+        self.settling = Settling(self, self.changes, self.desk)
+        self.splitting = Splitting(self, self.changes)
+        self.placing = Placing(self, self.changes, self.door, self.inbound, self.members, self.peers)
+        self.membership = Membership(self, self.changes, self.desk, self.members, self.placing)
+        self.balance = Balance(self, self.wall_clocks)
+
+        # The event loop.
+        self.pace = Pace(settings, config.raft)
+        self.resting = Resting(self, self.changes, self.desk, self.door, self.founding, self.liveness, self.wall_clocks)
+        self.raft_clock = RaftClock(self, self.liveness, self.raft_tick, self.resting, self.skip_raft_ticks)
+        self.incoming = Incoming(
+            self,
+            self.abridging,
+            self.changes,
+            self.channels,
+            self.door,
+            self.founding,
+            self.inbound,
+            self.liveness,
+            self.memory,
+            self.observer,
+            self.peers,
+            self.resting,
+            self.wall_clocks,
+        )
+        self.log_repair = LogRepair(self, self.desk, self.memory, self.integrity)
+        self.disk_watch = DiskWatch(self, self.members, self.memory)
+        self.stopping = Stopping(self, self.desk)
+
+        # Set by the server.
+        self.carrier: Carrier = NoCarrier()
+        """Sends keys to other servers (MIGRATE)."""
+        self.copier: Copier = NoCopier()
+        """Sends RDB files (SYNC)."""
+        self.shared_config: SharedConfig | None = None
+        """Applies CONFIG SET to the sibling processes of `--processes`."""
+
+        self.shard_added: Event[[Side]] = Event()
+        for group in sorted(stored):
+            self.add_shard(group, logs[group], stored[group], timing)
+        table.allow(config.table.level)
+        self.input = Input(self, self.desk, self.inbound, self.limits, self.turns, self.sides[0])
+        self.busy_input = BusyInput(self, self.busy, self.desk, self.sides[0])
+        self.receive = self.input.receive
+        if len(self.sides) > 1:
+            self._enable_routing()
+        self._subscribe()
+        follow_settings(self, self.resting)
+
+    def _subscribe(self) -> None:
+        """Connect the events of the node's components."""
+        self.slots_changed.subscribe(self.follow_slots)
+        self.entries_applied.subscribe(self.membership.step)
+        self.group_waking.subscribe(self.raft_clock.wake)
+        self.changes.applied.subscribe(self.eviction_hold.refresh, self.membership.on_table_changed)
+        self.inbound.opened.subscribe(self.wall_clocks.forget, self.resting.on_link_opened)
+        self.inbound.lost.subscribe(self.incoming.on_peer_lost, self.door.on_lost)
+        self.inbound.frame_received.subscribe(self.incoming.receive_frame)
+        self.inbound.bytes_received.subscribe(self.resting.on_bytes)
+        self.turns.chunk_ready.subscribe(self.input.parse)
+        self.desk.resumed.subscribe(self.input.resume)
+        self.desk.unwatching.subscribe(self.unwatch)
+        self.desk.session_closed.subscribe(
+            self._forget_session,
+            self.observer.remove_monitor,
+            self.turns.forget,
+            self.channels.forget,
+            self.pools.forget,
+        )
+        self.config.raft.on_asked = self.resting.config.stir
+
+    # Shards.
+
+    def add_shard(self, group: GroupId, group_log: LogStorage, stored: Stored, timing: RaftConfig) -> Side:
+        """Add the next shard, at startup or at run time."""
+        keyspace, applied = stored.loaded
+        first_ownership = NO_SLOTS if place_of(group) >= self._first_shards else None
+        if keyspace.ownership is None:
+            keyspace.ownership = first_ownership
+        raft = RaftNode(timing, group_log, applied.index, applied.conf, self.random)
+        shard = self._factories.shard(group, raft, keyspace, applied, self.table, self.clock.monotonic_ns, self.random)
+        shard.first_ownership = first_ownership
+        shard.executor.read_context.key_cursors = KeyCursors(self.random, self._scans_in_key_order)
+        side = Side(self, shard, stored.storage, partial(SessionContext, self), self._factories)
+        self.sides.append(side)
+        self.awake.append(side)
+        self.pace.add(raft)
+        side.woken.subscribe(partial(self.resting.wake, side))
+        side.scripts.calls_admin = self.sides[0].scripts.calls_admin
+        self._confine_scripts(side)
+        side.stir()
+        self.shard_added.emit(side)
+        return side
+
+    def grow(self) -> None:
+        """Create and start the next shard, if the cluster metadata lists one that this node lacks."""
+        group = GroupId(FIRST_SHARD_GROUP + len(self.sides))
+        if group not in self.config.table.shards:
+            return
+        timing = self._fixed_raft_config or raft_config(self.settings, self.id, len(self.sides) + 1)
+        side = self.add_shard(group, *self._open_shard(group, _first_conf(self.config, group)), timing)
+        log.info("shard %d created", group)
+        self.pace.refresh()
+        side.notifications.follow()
+        self.memory.begin_group(group, side.shard.raft)
+        self.incoming.tell_leader(side)
+        if side.shard.raft.is_alone:
+            side.shard.raft.campaign()
+        self.follow_slots()
+
+    def follow_slots(self) -> None:
+        """Update the routing after the cluster metadata or a local shard's slots have changed."""
+        ownership = self.sides[0].shard.keyspace.ownership
+        has_lost_slots = ownership is not None and ownership.slots != ((0, SLOT_COUNT - 1),)
+        if self.switch is None and (len(self.config.table.shards) > 1 or has_lost_slots):  # the metadata may be stale
+            self._enable_routing()
+        if self.slot_map.refresh() and self.switch is not None:
+            self.switch.look_again()
+
+    def _enable_routing(self) -> None:
+        """Route commands by key from now on. Commands for a shard that is not created yet wait for it."""
+        self.switch = Switch(self, self.desk, self.pools, self.seen_scripts, self.slot_map, self.spreads, self.turns)
+        self.input.route = self.switch.route
+        for side in self.sides:
+            self._confine_scripts(side)
+
+    def _confine_scripts(self, side: Side) -> None:
+        if self.switch is not None:
+            side.scripts.check_keys = partial(self.switch.check_keys, side.place)
+
+    def _scans_in_key_order(self) -> bool:
+        return self.settings.scan_order == "key" and self.switch is None
+
+    def drop_idle_sides(self) -> None:
+        """Remove the sides that have nothing left to do from `visited`. Called on the node itself."""
+        visited = self.visited
+        self.visited = []
+        for side in visited:
+            side.is_visited = side.is_stirred or side.replica.is_busy()
+            side.is_stirred = False
+            if side.is_visited:
+                self.visited.append(side)
+
+    def congested(self) -> bool:
+        """Whether clients should not be read: too much is proposed and not committed."""
+        return not self.loading and True in [side.shard.congested for side in self.visited]
+
+    def flush(self, on_done: Callable[[], None] | None = None) -> None:
+        """Write all shards' memtables into their images; `on_done` is called when all are durable."""
+        left = len(self.sides)
+
+        def on_side_flushed() -> None:
+            nonlocal left
+            left -= 1
+            if not left and on_done is not None:
+                on_done()
+
+        for side in self.sides:
+            side.stir()
+            side.flusher.request(None if on_done is None else on_side_flushed)
+
+    def clock_word(self) -> ClockWord:
+        """Return this node's clock readings for a frame, with the replicated time of each awake shard."""
+        now_ns = self.clock.monotonic_ns()
+        return self.sides[0].clocks.word([side.clocks.state_word(now_ns) for side in self.awake[1:]])
+
+    # Sessions.
+
+    def unwatch(self, session: Session) -> None:
+        """End a session's watches, here and at the leader."""
+        side = self.sides[session.side]
+        if session.watches_remotely:
+            side.forwarding.forget_guest(session)
+        side.watches.unwatch(session)
+
+    def _forget_session(self, session: Session) -> None:
+        """Release a closed session's state, visiting only the shards that can have any."""
+        self.sides[session.side].watches.unwatch(session)
+        for place in session.guest_places:
+            self.sides[place].forwarding.forget_guest(session)
 
     def open_session(self, address: str, local_address: str, *, unix: bool = False) -> Session:
         """A client has connected."""
         self.statistics.connections_received += 1
         return self.desk.open(address, local_address, unix=unix)
+
+    # Ticks.
 
     def begin_tick(self) -> None:
         """Look at the clock, and do what has come due."""
@@ -53,15 +317,16 @@ class Node(Side):
         self.raft_clock.wake()
         self.now_ms = self.clock.now_ms()
         now_ns = self.clock.monotonic_ns()
-        before_ms, self.steady_ms = (self.steady_ms, self.state_ms), now_ns // 1_000_000
+        first = self.sides[0]
+        before_ms, self.steady_ms = (self.steady_ms, first.state_ms), now_ns // 1_000_000
         if not self.loading:
-            self.state_ms = self.clocks.now_ns(now_ns) // 1_000_000
-            if before_ms != (self.steady_ms, self.state_ms) or self.shard.raft.has_ready():
-                self.visit()
+            first.update_time(now_ns)
+            if before_ms != (self.steady_ms, first.state_ms) or first.shard.raft.has_ready():
+                first.visit()
             self.drop_idle_sides()
             for side in self.visited:
-                if side is not self:
-                    self.tell_time(side)
+                if side is not first:
+                    side.update_time(self.clock.monotonic_ns())
         if (due_ns := self.desk.timers.next_ns()) is not None and due_ns <= now_ns:
             for side in self.awake:
                 side.visit()
@@ -79,10 +344,8 @@ class Node(Side):
         """
         if self.desk.woken:
             self.desk.wake()
-        if self.loading and not hasattr(self, "shard"):
-            return []
         self._hand_on()
-        if self.log_repair.is_under_way:
+        if self.is_repairing_log:
             if not self.log_repair.may_end():
                 self.speak()
                 return []
@@ -105,13 +368,13 @@ class Node(Side):
             if side.crowd.gathered:
                 side.crowd.execute()
             if side.bundles.gathered:
-                side.bundles.send()
+                side.bundles.send(side.forwarding.send_now)
             if side.forwarding.held:
                 side.forwarding.step()
 
     def on_persisted(self, persists: list[Persist]) -> None:
         """What `drive_raft` returned is durable; while the log is being repaired, only when that has ended."""
-        if self.log_repair.is_under_way:
+        if self.is_repairing_log:
             self.log_repair.hold(persists)
             return
         for group, raft, ready in persists:
@@ -158,13 +421,13 @@ class Node(Side):
 
     def has_writes(self) -> bool:
         """Whether something waits to be proposed, and may be."""
-        if self.loading or self.log_repair.is_under_way:
+        if self.loading or self.is_repairing_log:
             return False
         return self.pools.has_writes or True in [side.shard.may_propose() for side in self.visited]
 
     def wants_tick(self) -> bool:
         """Whether another tick should follow at once."""
-        if self.log_repair.is_under_way and not self.log_repair.may_end():
+        if self.is_repairing_log and not self.log_repair.may_end():
             return self.has_rest() or True in [side.flusher.active() for side in self.visited]
         return self.has_rest() or (not self.loading and True in [side.replica.wants_tick() for side in self.visited])
 
@@ -173,13 +436,14 @@ class Node(Side):
         if not self.loading:
             now_ms = self.monotonic_ms()
             if self.resting.tick():
-                self.awake = [side for side in self.awake if side is self or not side.rests]
+                self.awake = [side for side in self.awake if not (side.place and side.rests)]
             self.resting.wake_needed()
             self.wall_clocks.tick()
             self.in_turn = self.resting.whose_turn(self.awake)
             for side in self.in_turn:
                 side.visit()
                 side.clocks.tick()
+                side.leadership.check_wall_clock()
             if not self.founding.under_way:
                 self.config.raft.tick(now_ms)
                 for side in self.awake:
@@ -242,9 +506,32 @@ class Node(Side):
         self.desk.check()
         self.channels.check()
         self.slices.check()
-        assert all(side.plain == self.is_plain() for side in self.sides)
+        assert self.plain == self.is_plain()
         if not self.loading:
             for part in (self.config, self.turns, self.memory, self.slot_map, self.spreads, self.pools, self.resting):
                 part.check()
             for side in self.sides:
                 side.check_parts()
+
+
+class SessionContext(CallContext):
+    """The first argument of a session command's handler: the caller, the node, and the shard that runs the command."""
+
+    def __init__(self, node: Node, side: Side) -> None:
+        super().__init__()
+        self.node = node
+        self.side = side
+
+    def answer(self, steps: Steps) -> Any:
+        """Run `steps` and return the reply, or NO_REPLY if they continue in later ticks."""
+        return self.node.slices.answer(self.session, steps, whole=self.in_transaction)
+
+
+def _first_conf(config: ConfigGroup, group: GroupId) -> ConfState:
+    """Return the initial members of a shard added after bootstrap: those that the metadata named at that time, whoever
+    has joined or left since. The only remaining node of a cluster starts the shard alone."""
+    if [*config.table.nodes] == [config.raft.id]:
+        return ConfState(voters=(config.raft.id,))
+    first = next(table for table in config.tables if group in table.shards)
+    voters = first.shards[group].replicas
+    return ConfState(voters=voters) if config.raft.id in voters or not first.copies else OUTSIDE

@@ -37,16 +37,16 @@ from redraft.common.clock import SystemClock
 from redraft.config.scalar_types import OptionError
 from redraft.config.settings import Settings
 from redraft.errors import DAMAGE_ADVICE, OLD_COPY, DamagedDataError, OldCopyError, RedraftError, UserError
-from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId
+from redraft.ids import CONFIG_GROUP, GroupId, NodeId
 from redraft.levels import LOG_CHECKSUMS, SIDELOADING
+from redraft.node.base.credentials import Cluster
 from redraft.node.base.jobs import Job
+from redraft.node.base.state import ShutdownRequest
 from redraft.node.commands.all import TABLE
-from redraft.node.lifecycle import Stored, add_groups, begin_to_serve, flush_at_stop, new_node
-from redraft.node.loop.shutdown import ShutdownRequest
+from redraft.node.lifecycle import begin_to_serve, flush_at_stop
 from redraft.node.node import Node
 from redraft.node.peers.dialer import RemovedError
-from redraft.node.shards.context import Side
-from redraft.node.transport.handshake import Cluster
+from redraft.node.shards.context import Side, Stored
 from redraft.raft.messages import ConfState, SnapshotMeta
 from redraft.server.loop.peer_dialer import keep_links
 from redraft.server.loop.reactor import Reactor
@@ -196,11 +196,27 @@ class App:
         }
         if complete_recovery(directory, store, images):
             log.warning("the recovery that was begun is complete: this node is a cluster of its own")
-        node = new_node(settings, SystemClock(), self._random, TABLE)
+
+        def add_shard(group: GroupId, conf: ConfState) -> tuple[GroupLog, Stored]:
+            storage = storages[group] = new_shard(directory, store, group, conf, opened)
+            images.append(storage.image)
+            return store.group(group), Stored(storage.load(), storage)
+
+        logs = {group: _group_log(store, group, identity) for group in (CONFIG_GROUP, *storages)}
+        node = Node(
+            settings,
+            SystemClock(),
+            self._random,
+            TABLE,
+            NodeId(identity.node_id),
+            logs,
+            shards,
+            open_shard=add_shard,
+            first_shards=identity.first_shards,
+        )
         node.limits.machine_bytes, node.limits.measure_free = capacity.machine_bytes(), capacity.free_bytes
         node.limits.address_space_bytes = capacity.address_space_bytes()
         self._process = node.process = SystemProcess(settings, images, store, persistence, empty_bytes)
-        logs = {group: _group_log(store, group, identity) for group in (CONFIG_GROUP, *storages)}
         node.cluster = Cluster(identity.cluster_id, settings.cluster_secret, settings.requirepass)
         node.members.first_known = {NodeId(number): each for number, each in identity.addresses.items()}
         node.members.configured = members
@@ -223,20 +239,15 @@ class App:
         self._storages = storages
 
         def add_place(side: Side) -> None:
-            group = GroupId(FIRST_SHARD_GROUP + side.place)
-            place = places[group] = Place(side, storages[group])
-            side.on_flushed = place.tidy
+            group = side.shard.group
+            place = places[group] = Place(node, side, storages[group])
+            side.flushed.subscribe(place.tidy)
 
-        def add_shard(group: GroupId, conf: ConfState) -> tuple[GroupLog, Stored]:
-            storage = storages[group] = new_shard(directory, store, group, conf, opened)
-            images.append(storage.image)
-            return store.group(group), Stored(storage.load(), storage)
-
-        add_groups(
-            node, NodeId(identity.node_id), logs, shards, adapt=add_place, open_shard=add_shard,
-            first_shards=identity.first_shards,
-        )  # fmt: skip
-        node.receive_snapshot = partial(SnapshotReceiver, node, places)
+        for side in node.sides:
+            add_place(side)
+        node.shard_added.subscribe(add_place)
+        node.memory.begin()
+        node.door.receive_snapshot = partial(SnapshotReceiver, node, places)
         loaded_indexes = [side.shard.applied.index for side in node.sides]
         # What is known to be committed is applied before anything is written.
         persists = node.drive_raft()
@@ -280,7 +291,9 @@ class App:
             start(partial(self._scrubber.run, reactor.pause))
             start(lambda: persistence.sync_every_second(reactor.pause))
             snapshots = SnapshotQueue(
-                lambda side, peer: send_snapshot(side, reactor, self._storages[side.shard.group], peer), reactor.wake
+                node.peers,
+                lambda side, peer: send_snapshot(node, side, reactor, self._storages[side.shard.group], peer),
+                reactor.wake,
             )
             reactor.on_wanting_snapshot = lambda side, peer: start_work(partial(snapshots.send, side, peer))
             node.carrier = self._migrations = Migrations(reactor, start_work)
@@ -332,7 +345,7 @@ class App:
                 signal.signal(each, partial(_end_scripts, node, tell))
             async for number in signals:
                 log.info("%s received, shutting down", signal.Signals(number).name)
-                node.shutdown_requested = ShutdownRequest(flush=True, session=None)
+                node.shutdown_requested = ShutdownRequest(flush=True)
                 reactor.wake()
                 return
 
@@ -352,7 +365,7 @@ class App:
                 await trio.to_thread.run_sync(tidy)
             if node.members.was_removed() and node.shutdown_requested is None:
                 log.warning("this node was removed from the cluster: it stops")
-                node.shutdown_requested = ShutdownRequest(flush=True, session=None)
+                node.shutdown_requested = ShutdownRequest(flush=True)
                 reactor.wake()
             if rounds % COLLECT_EVERY == 0:
                 gc_control.collect_young()

@@ -199,7 +199,7 @@ class SystemProcess:
             flush_if_shrunk(side, self._shard_bytes[side.place])
         keyspaces, held = [side.shard.keyspace for side in sides], sum(self._shard_bytes.values())
         self._held_bytes = max(self._held_bytes, held)
-        flushes = node.flusher.flushes
+        flushes = node.sides[0].flusher.flushes
         if any(keyspace.graveyard for keyspace in keyspaces):
             return False
         has_shrunk = self._held_bytes - held >= max(TRIMMED_BYTES, self._held_bytes // 8)

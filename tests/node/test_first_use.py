@@ -20,7 +20,7 @@ def test_replicas_stay_identical_though_one_has_made_databases_for_reads() -> No
     assert say(fleet, writer, "SET k 0", "COPY k k DB 7", script, "SWAPDB 5 3") == [b"OK", 1, None, b"OK"]
     assert say(fleet, reader, "GET k") == [b"1"]
     assert say(fleet, writer, "FLUSHALL") == [b"OK"]
-    keyspaces = [fleet[node].node.shard.keyspace for node in (1, 2, 3)]
+    keyspaces = [fleet[node].node.sides[0].shard.keyspace for node in (1, 2, 3)]
     assert [9 in each.databases for each in keyspaces] == [False, True, False]
     assert state(keyspaces[0]) == state(keyspaces[1]) == state(keyspaces[2])
 

@@ -22,11 +22,11 @@ ELECTION_MS = 1000
 def test_a_write_is_one_entry_and_is_executed_once_whatever_node_passes_it_on(fleet: Fleet, node: int) -> None:
     """#13: RPUSH through a follower was executed without end."""
     client = fleet[node].connect()
-    last = fleet[1].node.shard.raft.last_index
+    last = fleet[1].node.sides[0].shard.raft.last_index
     assert say(fleet, client, "RPUSH l x") == [1]
     fleet.pass_time(5000)
     assert say(fleet, client, "LRANGE l 0 -1") == [[b"x"]]
-    assert [fleet[each].node.shard.raft.last_index for each in NODES] == [last + 1] * 3
+    assert [fleet[each].node.sides[0].shard.raft.last_index for each in NODES] == [last + 1] * 3
 
 
 def test_every_failover_keeps_all_data(fleet: Fleet) -> None:
@@ -92,8 +92,8 @@ def test_a_leader_alone_on_its_island_removes_nobody() -> None:
     fleet.pass_time(11_000)
     replies = [client.replies() for client in clients]
     assert all(len(each) == 1 and isinstance(each[0], ReplyError) for each in replies), replies
-    assert not fleet[1].node.serves
-    assert fleet[1].node.shard.raft.conf.voters == fleet[1].node.config.raft.conf.voters == (1, 2, 3, 4, 5)
+    assert not fleet[1].node.sides[0].serves
+    assert fleet[1].node.sides[0].shard.raft.conf.voters == fleet[1].node.config.raft.conf.voters == (1, 2, 3, 4, 5)
     assert say(fleet, fleet[3].connect(), "GET k") == [b"shared"]
     fleet.heal()
     fleet.pass_time(3000)
@@ -123,14 +123,14 @@ def test_a_read_after_a_restart_is_never_older_than_what_was_acknowledged(seed: 
 
 def test_a_healthy_cluster_keeps_its_leader_and_refuses_nobody(fleet: Fleet) -> None:
     """#21: a leader of a healthy cluster began to say that there was none."""
-    term = fleet[1].node.shard.raft.term
+    term = fleet[1].node.sides[0].shard.raft.term
     clients = [fleet[node].connect() for node in NODES]
     for count in range(1, 21):
         for number, client in enumerate(clients):
             assert say(fleet, client, f"INCR n{number}", f"GET n{number}") == [count, b"%d" % count]
         fleet.pass_time(500)
     assert fleet.leader() == 1
-    assert [fleet[node].node.shard.raft.term for node in NODES] == [term] * 3
+    assert [fleet[node].node.sides[0].shard.raft.term for node in NODES] == [term] * 3
 
 
 @pytest.mark.parametrize("seed", range(tries(3)))
@@ -208,7 +208,7 @@ def test_connections_may_close_at_any_moment(seed: int) -> None:
     fleet.pass_time(8000)
     for node in NODES:
         fleet[node].node.check()
-        assert not fleet[node].node.shard.keyspace.waiters.replicated()
+        assert not fleet[node].node.sides[0].shard.keyspace.waiters.replicated()
         assert say(fleet, fleet[node].connect(), "SET k v", "GET k") == [b"OK", b"v"], f"seed {seed}"
 
 

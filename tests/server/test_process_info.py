@@ -71,7 +71,7 @@ def test_what_is_left_when_new_keys_are_in_order_is_given_back(tmp_path: Path) -
     client = world.connect()
     process = SystemProcess(Settings(dir=str(tmp_path)), [], nothing, nothing, 0)
     client("MSET", "large", "x" * TRIMMED_BYTES, *(str(number) for number in range(4000)))
-    keyspace = world.node.shard.keyspace
+    keyspace = world.node.sides[0].shard.keyspace
     assert keyspace.has_unsettled()
     assert process.sample(world.node)
     assert not process.sample(world.node)

@@ -661,7 +661,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
             if other is None or other.life != sender_life:
                 # No connection brings what a process has said before the one that another was made for.
                 return
-            if machine.paused or sender not in machine.node.incoming.linked_from():
+            if machine.paused or sender not in machine.node.inbound.linked_from():
                 return
             cluster.before(machine)
             machine.node.incoming.receive_frame(sender, frame)
@@ -844,7 +844,7 @@ class Chaos(SettingsChaos, ForgettingChaos, LateChaos, DirectoryChaos, HistoryCh
         way = (leader.number, heir.number)
         cluster.network.block(*way)
         cluster.before(leader)
-        leader.node.leadership.hand_over(raft, heir.id)
+        leader.node.sides[0].leadership.hand_over(raft, heir.id)
         cluster.changed(leader)
         leader.wake()
 

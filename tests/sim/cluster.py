@@ -349,9 +349,10 @@ class Cluster:
         """Whether no leader is above its `maxmemory` with keys that it may evict. Nodes with several shards are left
         out: each shard evicts only its share, and others may lead the rest."""
         return not any(
-            0 < node.settings.maxmemory < node.shard.keyspace.memory_bytes() and node.evictable_bytes()
+            0 < node.settings.maxmemory < node.sides[0].shard.keyspace.memory_bytes()
+            and node.sides[0].room.evictable_bytes()
             for node in [machine.node for machine in self._running_members()]
-            if len(node.sides) == 1 and node.shard.raft.leader is not None
+            if len(node.sides) == 1 and node.sides[0].shard.raft.leader is not None
         )
 
     def has_reaped(self) -> bool:
@@ -360,7 +361,7 @@ class Cluster:
             database.is_due(side.clocks.now_ms() - 1000)
             for machine in self._running_members()
             for side in machine.node.sides
-            if side.shard.raft.leader is not None and side.settings.active_expire
+            if side.shard.raft.leader is not None and side._node.settings.active_expire
             for database in side.shard.keyspace.databases.values()
         )
 

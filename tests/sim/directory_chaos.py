@@ -189,7 +189,7 @@ class DirectoryChaos:
         if not machine.up or machine.catches_up():
             return False
         others = [self._cluster.machine_of(node) for node in self._cluster.members() if node != machine.id]
-        links = [each.node.incoming.link_of(machine.id) for each in others if each is not None and each.up]
+        links = [each.node.inbound.link_of(machine.id) for each in others if each is not None and each.up]
         return all(link is not None and link.run_id == machine.node.door.introduction.run_id for link in links)
 
     def _leave_one_behind(self, machine: Machine, then: Callable[[], None]) -> None:

@@ -95,7 +95,7 @@ class ForgettingChaos:
         if not self._beyond_disks or len(up) < 3:
             return False
         keeper = self._random.choice(up)
-        keeper.node.flusher.request()
+        keeper.node.sides[0].flusher.request()
         keeper.wake()
 
         def go(_: object) -> None:

@@ -94,9 +94,9 @@ class Hoards:
             return
         side = machine.side(group)
         held = [key.encode() for key in keys if side.shard.keyspace.databases[0].peek(key.encode()) is not None]
-        if side.table.level < EVICTIONS or not held:
+        if side._node.table.level < EVICTIONS or not held:
             return
-        command, key = side.table.find(b"redraft|evict"), self._random.choice(held)
+        command, key = side._node.table.find(b"redraft|evict"), self._random.choice(held)
         assert command is not None
         cluster.tell(machine, f"{key.decode()} has to go")
         cluster.before(machine)

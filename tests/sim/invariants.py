@@ -266,7 +266,7 @@ class Invariants:
         elif machine is self.releases_waits:
             for side in machine.node.sides:
                 side.blocking.check()
-        if machine.node.rests:  # the first shard does so seldom, and any client ends that
+        if machine.node.sides[0].rests:  # the first shard does so seldom, and any client ends that
             machine.node.resting.check()
 
     def _look(self, machine: Machine, group: GroupId, raft: RaftNode) -> None:

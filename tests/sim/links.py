@@ -52,7 +52,7 @@ class LinkKeeper:
         """Look at who the members are."""
         node = self.machine.node
         # What a node has said of its address counts only while it has a link to here.
-        heard = (*node.members.announced_addresses.items(), *node.incoming.linked_from())
+        heard = (*node.members.announced_addresses.items(), *node.inbound.linked_from())
         seen = (node.config.table, *(raft.conf for _, raft in self.machine.rafts()))
         if self._seen[1:] == seen and self._seen[0] == heard:
             return

@@ -26,16 +26,17 @@ from redraft.config.settings import Settings
 from redraft.errors import DamagedDataError, OldCopyError, RedraftError, StorageError
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.levels import NEWEST
+from redraft.node.base.credentials import Cluster as ClusterName
 from redraft.node.base.jobs import Job
+from redraft.node.base.state import ShutdownRequest
 from redraft.node.clients.session import Session
-from redraft.node.lifecycle import Stored, add_groups, begin_to_serve, flush_at_stop, new_node
+from redraft.node.lifecycle import begin_to_serve, flush_at_stop
 from redraft.node.loop.raft_timing import raft_config
-from redraft.node.loop.shutdown import ShutdownRequest
 from redraft.node.node import Node
 from redraft.node.peers.inbound import IncomingLink
-from redraft.node.shards.context import Side
+from redraft.node.shards.context import Side, Stored
 from redraft.node.shards.ready_loop import Persist
-from redraft.node.transport.handshake import Cluster as ClusterName
+from redraft.node.shards.services import Factories
 from redraft.node.transport.handshake import Introduction
 from redraft.raft.config import RaftConfig
 from redraft.raft.errors import DivergedError
@@ -269,10 +270,21 @@ class Machine:
                 disk.begin_group(group)
             shards = {group: Stored(storage.load(), storage) for group, storage in self.storages.items()}
             random = Random(self.random.getrandbits(64))
-            node = self.node = new_node(settings, self.clock, random, commands_of(self.level))
+            node = self.node = Node(
+                settings,
+                self.clock,
+                random,
+                commands_of(self.level),
+                self.id,
+                logs,
+                shards,
+                open_shard=self._open_shard,
+                first_shards=len(self.cluster.first_groups) - 1,
+                level=self.level,
+                fixed_raft_config=self._raft_config(settings),
+                factories=self._factories(),
+            )
             node.process = self.space
-            node.peers = WatchedPeers(self)
-            node.busy = SlowBusy(self, node)
             node.busy.look = self._serve_while_busy
             self.with_long_scripts = []
             node.cluster = ClusterName(identity.cluster_id, SECRET)
@@ -290,12 +302,8 @@ class Machine:
             if identity.founding:
                 node.founding.begin((each for each in identity.first_voters if each != identity.node), disk.founded)
             node.memory.others.keep = disk.keep_promises
-            add_groups(
-                node, self.id, logs, shards, config=self._raft_config(settings), level=self.level,
-                adapt=self._watch, make_shard=partial(WatchedShard, self), open_shard=self._open_shard,
-                first_shards=len(self.cluster.first_groups) - 1,
-            )  # fmt: skip
-            node.moving = SlowMoving(self, node)
+            node.memory.begin()
+            node.moving = SlowMoving(self, node, node.abridging, node.changes, node.desk, node.peers, node.slot_map)
             node.resting.patience_ticks = REST_TICKS[self.number % len(REST_TICKS)]
             node.resting.first_patience_ticks = FIRST_REST_TICKS[self.number % len(FIRST_REST_TICKS)]
             node.resting.many_awake = MANY_AWAKE[(self.cluster.seed + self.number) % len(MANY_AWAKE)]
@@ -303,7 +311,7 @@ class Machine:
                 side.shard.trial.compares = True
             shards_rafts = [(side.shard.group, side.shard.raft) for side in node.sides]
             self._rafts = ((CONFIG_GROUP, node.config.raft), *shards_rafts)
-            node.receive_snapshot = lambda session, peer: SnapshotReceiver(self, session, peer)
+            node.door.receive_snapshot = lambda session, peer: SnapshotReceiver(self, session, peer)
             self.up = True
             self.inbox = deque()
             self.ends = {}
@@ -347,13 +355,17 @@ class Machine:
         storage = self.storages[group] = SimShardStorage(disk, group, log)
         return log, Stored(storage.load(), storage)
 
-    def _watch(self, side: Side) -> None:
-        """Have a side's parts tell what they do."""
-        side.clocks = OwnClocks(side) if self.stamps_wall_time else WatchedClocks(self, side)
-        if self.stamps_wall_time:
-            side.wall_clocks = UnheardClocks(side)
-        side.forwarding = WatchedForwarding(self, side)
-        side.reads = WatchedReads(side)
+    def _factories(self) -> Factories:
+        """Return the constructors of the instrumented components."""
+        watched = Factories(
+            peers=partial(WatchedPeers, self),
+            busy=partial(SlowBusy, self),
+            shard=partial(WatchedShard, self),
+            clocks=partial(WatchedClocks, self),
+            reads=WatchedReads,
+            forwarding=partial(WatchedForwarding, self),
+        )
+        return watched._replace(clocks=OwnClocks, wall_clocks=UnheardClocks) if self.stamps_wall_time else watched
 
     def side(self, group: GroupId) -> Side:
         """The node's side of a shard."""
@@ -443,7 +455,7 @@ class Machine:
     def stop(self) -> None:
         """Ask it to stop (SIGTERM)."""
         if self.up:
-            self.node.shutdown_requested = ShutdownRequest(flush=self.random.random() < 0.5, session=None)
+            self.node.shutdown_requested = ShutdownRequest(flush=self.random.random() < 0.5)
             self.wake()
 
     def _stop_now(self) -> None:
@@ -650,7 +662,7 @@ class Machine:
                 if chunks[0] is None:
                     self.close(end, told=True)
                 else:
-                    busy.receive(end.session, chunks[0])
+                    self.node.busy_input.receive(end.session, chunks[0])
         self._transmit(responder.take_frames())
         desk.send_within_tick(self._send_replies)
 

@@ -26,7 +26,7 @@ class Scrubs(Occasions):
             side for side in node.sides
             if machine.storages[side.shard.group].is_damaged and side.flusher.has_stable_image()
         ]  # fmt: skip
-        rebuilds_log = machine.log_store.has_latent_damage() and not node.log_repair.is_under_way
+        rebuilds_log = machine.log_store.has_latent_damage() and not node.is_repairing_log
         if not (sides or rebuilds_log):
             return False
         self._cluster.tell(machine, "the scrub finds corruption")

@@ -126,14 +126,14 @@ def state(machine: Machine) -> dict[str, Any]:
                 for member, p in (raft.leader.followers.items() if raft.leader else ())
             },
         }  # fmt: skip
-    facts["serves"] = node.serves
+    facts["serves"] = node.sides[0].serves
     facts["monotonic, ms"] = machine.clock.shown_ns() // 1_000_000
     facts["links"] = sorted(peer for peer, link in machine.keeper.links.items() if link.opened)
-    facts["links from"] = sorted(node.incoming.linked_from())
+    facts["links from"] = sorted(node.inbound.linked_from())
     facts["sessions"] = {str(session.id): session.address for session in node.desk.clients.values()}
-    facts["guests"] = len(node.guests)
-    facts["flush"] = node.flusher.phase.value
-    facts["keyspace"] = {**node.shard.keyspace.statistics(), "keys": _keys(node)}
+    facts["guests"] = len(node.sides[0].proxies)
+    facts["flush"] = node.sides[0].flusher.phase.value
+    facts["keyspace"] = {**node.sides[0].shard.keyspace.statistics(), "keys": _keys(node)}
     facts["log"] = {str(group): _entries(machine, group) for group in machine.disk.groups}
     facts["digest"] = digest_of(machine)
     facts["table"] = msgspec.to_builtins(node.config.table, str_keys=True)
@@ -150,7 +150,7 @@ def _keys(node: Node) -> dict[str, dict[str, Any]]:
             }
             for key in database.keys_from(b"") if (value := database.peek(key)) is not None
         }
-        for number, database in node.shard.keyspace.databases.items() if database.size
+        for number, database in node.sides[0].shard.keyspace.databases.items() if database.size
     }  # fmt: skip
 
 

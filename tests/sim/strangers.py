@@ -44,7 +44,7 @@ class Strangers(Occasions):
             proved = join_proof(secret, ADDRESS, "stranger")
             Visit(machine, _require_refusal).send(("REDRAFT", "JOIN", ADDRESS, "stranger", proved, machine.level))
             return True
-        caller, nonce = NodeCaller(member.node), self._random.randbytes(NONCE_BYTES)
+        caller, nonce = member.node.caller, self._random.randbytes(NONCE_BYTES)
         hello = Hello(member.id, machine.id, nonce, encode_introduction(caller.introduction))
         visit = Visit(machine, partial(self._on_reply, caller, hello, secret))
         visit.send(Call(caller, machine.id, b"FRAMES", nonce).greeting())

@@ -36,10 +36,10 @@ class Group:
         self.cluster.run(4 * SECOND)
         leader = self.cluster.leader()
         assert leader is not None
-        assert leader.node.is_in_charge()
+        assert leader.node.sides[0].is_in_charge()
         self.leader = leader
         self.followers = [machine for machine in self.cluster.machines.values() if machine is not leader]
-        self.term = leader.node.shard.raft.term
+        self.term = leader.node.sides[0].shard.raft.term
         self.replies: list[Any] = []
 
     def ask(self, machine: Machine, *command: Any) -> None:
@@ -61,8 +61,8 @@ class Group:
 
     def leads_still(self) -> bool:
         """Whether nobody else does, or has since."""
-        terms = {machine.node.shard.raft.term for machine in self.cluster.machines.values()}
-        return self.leader.node.shard.raft.role is Role.LEADER and terms == {self.term}
+        terms = {machine.node.sides[0].shard.raft.term for machine in self.cluster.machines.values()}
+        return self.leader.node.sides[0].shard.raft.role is Role.LEADER and terms == {self.term}
 
 
 def test_a_leader_that_is_held_up_for_ten_seconds_keeps_its_lead_and_answers_everybody() -> None:
@@ -175,7 +175,7 @@ def test_who_is_cut_off_is_missed_and_steps_down_while_it_is_held_up_now_and_the
     for _ in range(6):
         group.hold_up(group.leader, seconds=0.2)
         group.cluster.run(300 * MS)
-    assert group.leader.node.shard.raft.role is not Role.LEADER
+    assert group.leader.node.sides[0].shard.raft.role is not Role.LEADER
     assert group.cluster.leader() in group.followers
 
 

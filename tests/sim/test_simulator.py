@@ -130,7 +130,7 @@ def test_other_bytes_at_one_index_are_a_violation() -> None:
     cluster.start()
     cluster.run(5 * SECOND)
     cluster.settle()
-    cluster.machines[2].node.shard.keyspace.databases[0].put(b"k", b"v")
+    cluster.machines[2].node.sides[0].shard.keyspace.databases[0].put(b"k", b"v")
     with pytest.raises(InvariantError, match="have other bytes"):
         cluster.invariants.digest(cluster.machines[2])
 

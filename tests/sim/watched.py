@@ -6,9 +6,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from redraft.commands.command import Command, Reply
-from redraft.commands.table import CommandTable
 from redraft.ids import FIRST_SHARD_GROUP, GroupId
-from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import BULKS, MOVES
 from redraft.node.clients.session import Session
 from redraft.node.dispatch.forward_request import ForwardedRequest
@@ -18,19 +16,16 @@ from redraft.node.migration.manager import Moving
 from redraft.node.peers.clock_offsets import WallClocks
 from redraft.node.replica.shard_clock import Clocks
 from redraft.node.scripts.busy_script import Busy
-from redraft.node.shards.context import Side
 from redraft.node.transport.clock_messages import ClockWord, ShardWord, StateWord
 from redraft.node.transport.outbox import Peers
-from redraft.raft.member import RaftNode
 from redraft.raft.messages import AnyMessage, Append
 from redraft.raft.ready import ReadState, Ready
 from redraft.shard.batch import Batch
-from redraft.shard.shard import AppliedPoint, Outcome, Shard
+from redraft.shard.shard import Outcome, Shard
 from sim.busy_peers import expects_busy
 from sim.events import MS
 
 if TYPE_CHECKING:
-    from redraft.node.node import Node
     from sim.machine import Machine
 
 TAKES_LONG = b"takes long"
@@ -59,8 +54,8 @@ class WatchedPeers(Peers):
 class WatchedForwarding(Forwarding):
     """What is held back; it is known when a majority's word is what lets it go."""
 
-    def __init__(self, machine: Machine, node: Side) -> None:
-        super().__init__(node)
+    def __init__(self, machine: Machine, *parts: Any) -> None:
+        super().__init__(*parts)
         self._cluster = machine.cluster
         self._machine = machine
         self.by_majority = False
@@ -87,8 +82,8 @@ class WatchedReads(Reads):
     """Reads for which another leader was asked. They are as new as their question, and no newer, even if this node
     leads by the time that it has applied the index. Nor are those newer of which nothing is demanded."""
 
-    def __init__(self, node: Side) -> None:
-        super().__init__(node)
+    def __init__(self, *parts: Any) -> None:
+        super().__init__(*parts)
         self.by_index = False
 
     def step(self) -> None:
@@ -117,10 +112,10 @@ class Leap(NamedTuple):
 class WatchedClocks(Clocks):
     """The clocks; leaps of the state's time are told."""
 
-    def __init__(self, machine: Machine, node: Side) -> None:
-        super().__init__(node)
+    def __init__(self, machine: Machine, *parts: Any) -> None:
+        super().__init__(*parts)
         self._cluster = machine.cluster
-        self._group = GroupId(FIRST_SHARD_GROUP + node.place)
+        self._group = self._shard.group
 
     def _leap(self, time_ns: int, now_ns: int, *, agreed: bool) -> None:
         super()._leap(time_ns, now_ns, agreed=agreed)
@@ -143,8 +138,8 @@ class WatchedClocks(Clocks):
 class SlowMoving(Moving):
     """Moves take time, as if there were many keys: clients change some of them meanwhile."""
 
-    def __init__(self, machine: Machine, node: Side) -> None:
-        super().__init__(node)
+    def __init__(self, machine: Machine, *parts: Any) -> None:
+        super().__init__(*parts)
         self._machine = machine
         self._next_ns = 0
         self._most_ns = machine.random.choice((50, 400)) * MS
@@ -160,8 +155,8 @@ class SlowMoving(Moving):
 class SlowBusy(Busy):
     """The script that runs; each step of one that says so takes time."""
 
-    def __init__(self, machine: Machine, node: Node) -> None:
-        super().__init__(node)
+    def __init__(self, machine: Machine, *parts: Any) -> None:
+        super().__init__(*parts)
         self._machine = machine
 
     def step(self) -> None:
@@ -182,7 +177,7 @@ class OwnClocks(Clocks):
     """Those of an older version, whose leaders go by their own wall clocks, and which tells of none."""
 
     def now_ns(self, now_ns: int) -> int:
-        return max(self._node.shard.applied.time_ms, self._node.clock.now_ms()) * MS
+        return max(self._shard.applied.time_ms, self._node.clock.now_ms()) * MS
 
     def lead(self) -> None:
         pass
@@ -200,21 +195,9 @@ class OwnClocks(Clocks):
 class WatchedShard(Shard):
     """The shard; the invariants see each read that a leader executes on the strength of its lease."""
 
-    def __init__(
-        self,
-        machine: Machine,
-        group: GroupId,
-        raft: RaftNode,
-        keyspace: Keyspace,
-        applied: AppliedPoint,
-        table: CommandTable,
-    ) -> None:
-        node = machine.node
-        super().__init__(group, raft, keyspace, applied, table, node.clock.monotonic_ns, node.random)
+    def __init__(self, machine: Machine, *parts: Any) -> None:
+        super().__init__(*parts)
         self._machine = machine
-        side = machine.side(group)
-        self._forwarding: Any = side.forwarding
-        self._reads: Any = side.reads
 
     def apply_committed(self, ready: Ready) -> list[Outcome]:
         """Execute committed entries: one by one, since each is compared with what others made of it."""
@@ -245,7 +228,8 @@ class WatchedShard(Shard):
 
     def read(self, owner: Any, command: Command, argvs: list[list[bytes]], database: int) -> list[Reply]:
         """Execute a run of reads now."""
-        has_asked = self._forwarding.by_majority or self._reads.by_index
+        side: Any = self._machine.side(self.group)
+        has_asked = side.forwarding.by_majority or side.reads.by_index
         if self.raft.leader is not None and not has_asked:
             self._machine.cluster.invariants.read(self._machine, self.group)
         self._machine.works()

@@ -21,8 +21,10 @@ from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.clients import scheduler
 from redraft.node.commands.all import TABLE
-from redraft.node.lifecycle import Stored, add_groups, begin_to_serve, new_node
+from redraft.node.lifecycle import begin_to_serve
+from redraft.node.node import Node
 from redraft.node.replica.flusher import Phase
+from redraft.node.shards.context import Stored
 from redraft.node.shards.ready_loop import Persist
 from redraft.raft.messages import ConfState
 from redraft.server.store.shard_storage import DiskShardStorage, new_shard, shard_groups
@@ -117,17 +119,27 @@ class ShardNode:
         self.storages = {FIRST_SHARD_GROUP: self.storage}
         """Those of the shards that were there at the start."""
         self.loaded_index = loaded[1].index
-        self.node = new_node(self.settings, clock, rng, TABLE)
         shards, images = {FIRST_SHARD_GROUP: Stored(loaded, self.storage)}, [self.image]
         for group in shard_groups(self.directory.identity)[1:]:
             images.append(Image(self.directory.image_path(group)))
             self.storages[group] = DiskShardStorage(images[-1], self.store, group)
             shards[group] = self._stored(self.storages[group])
         logs = {group: self.store.group(group) for group in (CONFIG_GROUP, *shards)}
-        self.node.memory.read(self.directory.lives(), None)
         first_shards = self.directory.identity.first_shards
-        add_groups(self.node, NodeId(1), logs, shards, open_shard=self._add_shard, first_shards=first_shards)
-        self.shard = self.node.shard
+        self.node = Node(
+            self.settings,
+            clock,
+            rng,
+            TABLE,
+            NodeId(1),
+            logs,
+            shards,
+            open_shard=self._add_shard,
+            first_shards=first_shards,
+        )
+        self.node.memory.read(self.directory.lives(), None)
+        self.node.memory.begin()
+        self.shard = self.node.sides[0].shard
         assert not self.node.drive_raft()
         self.store.open_for_writing()
         for image in images:
@@ -159,7 +171,7 @@ class ShardNode:
         replies = self._take_replies()
         self.answered += len(replies)
         self.node.end_tick()
-        if self.node.flusher.phase is Phase.WRITING:
+        if self.node.sides[0].flusher.phase is Phase.WRITING:
             self.at("flushing")
         while (job := self.node.jobs.take()) is not None:
             job.run()
@@ -188,10 +200,10 @@ class ShardNode:
 
     def flush(self) -> None:
         """Write the memtable to the image, whole."""
-        self.node.flusher.request()
+        self.node.sides[0].flusher.request()
         for _ in range(10_000):
             self.tick()
-            if not self.node.flusher.active() and self.node.flusher.phase is Phase.IDLE:
+            if not self.node.sides[0].flusher.active() and self.node.sides[0].flusher.phase is Phase.IDLE:
                 self.node.check()
                 return
         raise AssertionError("the flush does not end")

@@ -17,8 +17,8 @@ import pytest
 
 from redraft.errors import DAMAGE_ADVICE, DamagedDataError
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
+from redraft.node.base.state import ShutdownRequest
 from redraft.node.lifecycle import flush_at_stop
-from redraft.node.loop.shutdown import ShutdownRequest
 from redraft.raft.messages import OUTSIDE, Append, ConfState, Entry, EntryKind, Position, SnapshotMeta
 from redraft.server.store.shard_storage import DiskShardStorage, new_shard, open_shard
 from redraft.storage import log_copy, log_store
@@ -71,7 +71,7 @@ def read_all(node: Any) -> object:
 def come_to_rest(node: Any) -> list[object]:
     """Tick until the repair has ended; the replies."""
     replies = node.tick()
-    while node.node.log_repair.is_under_way:
+    while node.node.is_repairing_log:
         replies += node.tick()
     return replies
 
@@ -129,7 +129,7 @@ def test_a_node_that_is_stopped_without_saving_closes_the_gap_first(
 ) -> None:
     flip(node.path / "log", MIDDLE)
     read_all(node)
-    node.node.shutdown_requested = ShutdownRequest(flush=False, session=None)
+    node.node.shutdown_requested = ShutdownRequest(flush=False)
     flush_at_stop(node.node)
     assert_whole(node, open_node, caplog)
 
@@ -324,7 +324,7 @@ def test_a_copy_that_is_found_damaged_by_the_drop_of_entries_costs_the_earlier_o
     for _ in range(5):
         follower.tick()
     store.check()
-    assert not follower.node.log_repair.is_under_way
+    assert not follower.node.is_repairing_log
     assert follower.shard.raft.log_end() == Position(Term(1), Index(1))
 
 

@@ -26,7 +26,9 @@ async def test_a_shard_that_was_let_go_of_meanwhile_is_not_passed_off_as_empty(
 ) -> None:
     node = filled(open_node)
     async with trio.open_nursery() as nursery:
-        node.node.copier = Copies(node.node, REACTOR, {FIRST_SHARD_GROUP: node.storage}, nursery.start_soon)
+        node.node.copier = Copies(
+            node.node, node.node.sides[0], REACTOR, {FIRST_SHARD_GROUP: node.storage}, nursery.start_soon
+        )
         node.execute(words.split())
         node.node.replica.let_go()
         while not (replies := node.tick()):
@@ -63,7 +65,7 @@ async def test_copies_of_shards_between_which_slots_have_moved_are_not_sent(
 
     monkeypatch.setattr(node.storages[2], "checkpoint", copy_between_two_moves)
     async with trio.open_nursery() as nursery:
-        node.node.copier = Copies(node.node, REACTOR, node.storages, nursery.start_soon)
+        node.node.copier = Copies(node.node, node.node.sides[0], REACTOR, node.storages, nursery.start_soon)
         node.execute([b"SYNC"])
         while not (replies := node.tick()):
             await trio.lowlevel.checkpoint()
@@ -76,7 +78,7 @@ async def test_the_only_shard_is_not_sent_for_everything_when_it_was_divided_mea
 ) -> None:
     node = filled(open_node)
     async with trio.open_nursery() as nursery:
-        node.node.copier = Copies(node.node, REACTOR, node.storages, nursery.start_soon)
+        node.node.copier = Copies(node.node, node.node.sides[0], REACTOR, node.storages, nursery.start_soon)
         node.execute([b"SYNC"])
         asker, node.session = node.session, node.node.open_session("other", "node")
         move(node, b"REDRAFT SPLIT 1")
@@ -118,5 +120,5 @@ async def test_the_log_behind_a_snapshot_is_kept_while_that_is_read(
 
     monkeypatch.setattr(node.storage, "checkpoint", read_for_long)
     monkeypatch.setattr(snapshots, "dial", refuse)
-    await snapshots.send_snapshot(node.node, REACTOR, node.storage, NodeId(2))
+    await snapshots.send_snapshot(node.node, node.node.sides[0], REACTOR, node.storage, NodeId(2))
     assert node.store.group(FIRST_SHARD_GROUP).start.index == taken < node.shard.flushed

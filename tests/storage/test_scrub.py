@@ -41,7 +41,7 @@ def node(open_node: Callable[..., Any]) -> Any:
 def run_pass(node: Any) -> tuple[int, int]:
     """Scrub, finish the repairs, and return the corruptions found and repaired so far."""
     trio.run(node.scrubber.run_pass)
-    while node.node.log_repair.is_under_way or node.node.flusher.makes_anew:
+    while node.node.is_repairing_log or node.node.flusher.makes_anew:
         node.tick()
     return node.node.integrity.found, node.node.integrity.repaired
 
@@ -96,10 +96,10 @@ def test_files_that_are_compacted_away_during_a_check_are_not_corrupt(node: Any)
 def test_repairs_wait_for_disk_space(node: Any) -> None:
     flip(max(node.path.glob(FILES[0])))
     flip(max(node.path.glob("log/*.sst")))
-    node.node.disk_watch.is_full = True
+    node.node.is_disk_full = True
     assert run_pass(node) == run_pass(node) == (2, 0)
     assert b"the image of shard 1, the log" in node.call(b"REDRAFT", b"STATUS")
-    node.node.disk_watch.is_full = False
+    node.node.is_disk_full = False
     assert run_pass(node) == (2, 2)
 
 

@@ -174,7 +174,7 @@ def test_a_node_that_runs_survives_a_damaged_file(open_node: Callable[..., Any],
     node.store.empty_memory()
     DAMAGES[damage](path_of(node.path / "log", 2))
     assert node.call(b"REDRAFT", b"CHANGES", b"1", b"FROM", b"1").startswith("GONE ")
-    while node.node.log_repair.is_under_way:
+    while node.node.is_repairing_log:
         node.tick()
     values[b"later"] = entry(9).data
     node.call(b"SET", b"later", values[b"later"])

@@ -92,7 +92,7 @@ class Fleet:
     def settle(self) -> None:
         """Until nobody says anything more, and those who follow have heard of all that is committed."""
         self._come_to_rest()
-        rafts = [world.node.shard.raft for node, world in self.worlds.items() if node not in self.down]
+        rafts = [world.node.sides[0].shard.raft for node, world in self.worlds.items() if node not in self.down]
         for raft in rafts:
             raft.tell_commit()
         if any(raft.has_ready() for raft in rafts):
@@ -119,10 +119,10 @@ class Fleet:
     def elect(self, node: int = 1) -> None:
         """Have a node lead, both groups."""
         self[node].node.config.raft.campaign()
-        self[node].node.shard.raft.campaign()
+        self[node].node.sides[0].shard.raft.campaign()
         self.settle()
         self.pass_time(RAFT_TICK_MS)
-        assert self[node].node.is_in_charge()
+        assert self[node].node.sides[0].is_in_charge()
 
     # Faults.
 
@@ -181,7 +181,7 @@ class Fleet:
     def leader(self) -> int:
         """Who serves, or will when it is asked."""
         running = [world for node, world in self.worlds.items() if node not in self.down]
-        serving = [world.id for world in running if world.node.is_in_charge()]
+        serving = [world.id for world in running if world.node.sides[0].is_in_charge()]
         assert len(serving) == 1, f"serving: {serving}"
         return serving[0]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hiredis
 
 from redraft.ids import NodeId
-from redraft.node.peers.dialer import Call, NodeCaller
+from redraft.node.peers.dialer import Call
 from redraft.node.transport.framing import framed
 from redraft.node.transport.handshake import NONCE_BYTES
 from redraft.node.transport.outbox import Frame, decode_frame, encode_frame
@@ -16,7 +16,7 @@ from support.world import Client, World
 def greet(caller: World, answerer: World, purpose: bytes = b"FRAMES") -> Client:
     """Greet, up to the proof; its answer, if it has come, is among the replies. Raises GreetingError, OutcastError."""
     client = answerer.connect("10.0.0.99:40000")
-    call = Call(NodeCaller(caller.node), NodeId(answerer.node.id), purpose, b"n" * NONCE_BYTES)
+    call = Call(caller.node.caller, NodeId(answerer.node.id), purpose, b"n" * NONCE_BYTES)
     reply = ask(client, call.greeting())
     if isinstance(reply, ReplyError):
         reply = ask(client, call.on_refused(str(reply)))

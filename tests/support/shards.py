@@ -11,8 +11,8 @@ from redraft.cluster.placement import first_members
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import NEWEST
-from redraft.node.lifecycle import Stored
 from redraft.node.migration.throttle import MovePace
+from redraft.node.shards.context import Stored
 from redraft.node.shards.ready_loop import Persist
 from redraft.raft.messages import ConfState, SnapshotMeta
 from redraft.slots import key_slot
@@ -37,9 +37,9 @@ class SplitWorld(World):
                 storage = self.images[group] = DictStorage(MemoryStorage()) if place else self.image
                 conf = first_members(self.id, founders, group, self.shards, self.copies)
                 storage.log.start = SnapshotMeta(conf=conf)
-        self.node.members.first_copies = self.copies
         images |= self.images
         super()._add_groups(images)
+        self.node.members.first_copies = self.copies
 
     def _open_shard(self, group: GroupId, conf: ConfState) -> tuple[MemoryStorage, Stored]:
         self.first_shards = self.first_shards or len(self.node.sides)

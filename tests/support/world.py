@@ -21,8 +21,10 @@ from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import NEWEST
 from redraft.node.base.jobs import Job
 from redraft.node.clients.session import Session
-from redraft.node.lifecycle import Stored, add_groups, begin_to_serve, new_node
+from redraft.node.lifecycle import begin_to_serve
+from redraft.node.node import Node
 from redraft.node.replica.flusher import ImageDigest
+from redraft.node.shards.context import Stored
 from redraft.node.shards.ready_loop import Persist
 from redraft.raft.messages import OUTSIDE, ConfState, SnapshotMeta
 from redraft.shard.shard import AppliedPoint, FlushPoint
@@ -248,22 +250,30 @@ class World:
 
     def _open(self) -> None:
         """As `server.app` does it: read the image, replay the log after it, serve."""
-        self.node = new_node(self.settings, self.clock, self.random, commands_of(self.level))
+        self.storages = {FIRST_SHARD_GROUP: self.image}
+        self._add_groups(self.storages)
         self.node.memory.read(self.lives, self.promises)
         self.node.memory.born_ns = self.born_ns
         self.node.memory.keep_lives = lambda data: setattr(self, "lives", data)
         self.node.memory.others.keep = lambda data: setattr(self, "promises", data)
-        self.storages = {FIRST_SHARD_GROUP: self.image}
-        self._add_groups(self.storages)
+        self.node.memory.begin()
         begin_to_serve(self.node, self._write)
 
     def _add_groups(self, images: dict[GroupId, DictStorage]) -> None:
         logs = {CONFIG_GROUP: self.config_log, **{group: image.log for group, image in images.items()}}
         shards = {group: Stored(image.load(), image) for group, image in images.items()}
-        add_groups(
-            self.node, self.id, logs, shards, level=self.level, open_shard=self._open_shard,
+        self.node = Node(
+            self.settings,
+            self.clock,
+            self.random,
+            commands_of(self.level),
+            self.id,
+            logs,
+            shards,
+            level=self.level,
+            open_shard=self._open_shard,
             first_shards=self.first_shards,
-        )  # fmt: skip
+        )
 
     def _open_shard(self, group: GroupId, conf: ConfState) -> tuple[MemoryStorage, Stored]:
         """The cluster has another shard."""

@@ -7,50 +7,27 @@ to it: clients that are sent to a node which has just died would only come back.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Iterable
 
 from redraft.commands.command import Command
 from redraft.common.addresses import is_anywhere
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Slot
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.session import Session
+from redraft.node.peers.members import Members
+from redraft.node.transport.outbox import Peers
 from redraft.slots import key_slot
-
-if TYPE_CHECKING:
-    from redraft.config.settings import Settings
-    from redraft.node.clients.session import Session
-    from redraft.node.peers.members import Members
-    from redraft.node.transport.outbox import Peers
-    from redraft.shard.shard import Shard
-
-
-class Side(Protocol):
-    """A node's side of a shard."""
-
-    shard: Shard
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    loading: bool
-    members: Members
-    peers: Peers
-    settings: Settings
-    shard: Shard
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
-
-    @property
-    def id(self) -> NodeId: ...
 
 
 class Redirect:
     """Where one node sends clients that must ask another."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[ShardState], state: ShardState, members: Members, peers: Peers) -> None:
         self._node = node
+        self._shard = state.shard
+        self._members = members
+        self._peers = peers
 
     def applies_to(self, session: Session) -> bool:
         """Whether a session's client is sent to the leader rather than served by way of this node."""
@@ -72,12 +49,12 @@ class Redirect:
     def leader(self) -> NodeId:
         """The leader, if it is known, has an address and can be reached; else NO_NODE."""
         leader = self.reached_leader()
-        return leader if self._node.members.address(leader) else NO_NODE
+        return leader if self._members.address(leader) else NO_NODE
 
     def reached_leader(self) -> NodeId:
         """The leader, if it is known and can be reached; else NO_NODE."""
-        leader = self._node.shard.raft.leader_id
-        return leader if leader == self._node.id or self._node.peers.linked(leader) else NO_NODE
+        leader = self._shard.raft.leader_id
+        return leader if leader == self._node.id or self._peers.linked(leader) else NO_NODE
 
     def maybe_error(self, command: Command, argv: list[bytes]) -> CommandError | None:
         """The error that sends a client to the leader; None where it is not known, or no key is named."""
@@ -92,7 +69,7 @@ class Redirect:
 
     def error_texts(self, slots: Iterable[int]) -> list[str]:
         """The errors that send a client to the leader, which must be known, for each of some slots."""
-        host, port = host_and_port(self._node.members.address(self.leader()))
+        host, port = host_and_port(self._members.address(self.leader()))
         return [f"MOVED {slot} {host}:{port}" for slot in slots]
 
 

@@ -12,36 +12,17 @@ What this leaves out: what waits while a slot is shut (`switch`), and how slots 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from collections.abc import Set as AbstractSet
-from typing import TYPE_CHECKING, Protocol
 
 from redraft.cluster.records import first_slots, slot_ranges
 from redraft.ids import FIRST_SHARD_GROUP, SLOT_COUNT, GroupId
+from redraft.keyspace.ownership import Ownership
+from redraft.node.base.state import NodeState, ShardState
+from redraft.shard.shard import Shard
 from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_in, ranges_of
-
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.keyspace.ownership import Ownership
-    from redraft.shard.shard import Shard
 
 SHUT = -2
 """Stands for the place of a slot that nobody has for now."""
-
-
-class Side(Protocol):
-    """What this module needs from a node's side of a shard."""
-
-    shard: Shard
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    config: ConfigGroup
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
 
 
 def place_of(group: GroupId) -> int:
@@ -52,7 +33,7 @@ def place_of(group: GroupId) -> int:
 class SlotMap:
     """The slots of one node's sides."""
 
-    def __init__(self, node: Host, shards: int) -> None:
+    def __init__(self, node: NodeState[ShardState], shards: int) -> None:
         """`shards`: how many the cluster was founded with."""
         self._node = node
         self._first_shards = shards

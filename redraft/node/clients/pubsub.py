@@ -23,9 +23,11 @@ from typing import TYPE_CHECKING
 from redraft.commands.command import Command
 from redraft.commands.traits import TO_SHARD_CHANNEL
 from redraft.common.glob import Matcher, matcher
-from redraft.node.clients.pubsub_order import Host, MessageOrder
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.pubsub_order import MessageOrder
+from redraft.node.clients.registry import Desk
 from redraft.node.clients.subscriptions import KINDS, NAMED, PATTERN, SHARD, ChannelKind, Subscriptions
-from redraft.node.transport.outbox import Published
+from redraft.node.transport.outbox import Peers, Published
 from redraft.resp.budget import ReplyBudget
 from redraft.resp.encoder import encode
 from redraft.resp.reply import Push
@@ -44,14 +46,15 @@ def kind_of(command: Command) -> ChannelKind:
 class Channels:
     """The channels of one node."""
 
-    def __init__(self, node: Host, replies: ReplyBudget) -> None:
-        self._node = node
+    def __init__(self, node: NodeState[ShardState], desk: Desk, peers: Peers, replies: ReplyBudget) -> None:
+        self._desk = desk
+        self._peers = peers
         self._replies = replies
         self._listeners: dict[ChannelKind, dict[bytes, dict[Session, None]]] = {kind: {} for kind in KINDS}
         """The sessions that listen to each channel, by kind and channel, in order of arrival."""
         self._matchers: dict[bytes, Matcher] = {}
         """What tells whether a channel matches, for each pattern that somebody listens to."""
-        self.order = MessageOrder(node, self._on_turn)
+        self.order = MessageOrder(node, desk, peers, self._on_turn)
 
     # Listening.
 
@@ -105,7 +108,7 @@ class Channels:
     def publish(self, kind: ChannelKind, channel: bytes, message: bytes, *, by_proxy: bool) -> int:
         """Deliver a message to the subscribers at every node. Returns how many subscriptions at this node got it."""
         published = self.order.stamp(channel, message, sharded=kind is SHARD, by_proxy=by_proxy)
-        self._node.peers.publish(published)
+        self._peers.publish(published)
         if self.order.hold_own(published):
             return self.audience(kind, channel)
         return self.publish_here(kind, channel, message)
@@ -138,7 +141,7 @@ class Channels:
         for session in listeners:
             if not session.killed:
                 log.warning("client %s is closed: its messages do not fit in this node's memory", session.address)
-                self._node.desk.hang_up(session)
+                self._desk.hang_up(session)
 
     def _deliver(self, listeners: dict[Session, None], message: Push) -> None:
         encoded: dict[int, bytes] = {}
@@ -150,7 +153,7 @@ class Channels:
                 session.answer_encoded(data)
             else:
                 session.out.append(data)
-        self._node.desk.send_soon(listeners)
+        self._desk.send_soon(listeners)
 
     # Looking.
 
@@ -181,7 +184,7 @@ class Channels:
                 for session in listeners:
                     assert session.subscriptions is not None
                     assert name in session.subscriptions.by_kind[kind]
-        for session in self._node.desk.clients.values():
+        for session in self._desk.clients.values():
             if session.subscriptions is not None:
                 assert session.subscriptions
                 for kind, names in session.subscriptions.by_kind.items():

@@ -20,15 +20,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol
 
 from redraft.ids import NodeId
-from redraft.node.transport.outbox import Published
-
-if TYPE_CHECKING:
-    from redraft.common.clock import Clock
-    from redraft.node.clients.registry import Desk
-    from redraft.node.transport.outbox import Peers
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.registry import Desk
+from redraft.node.transport.outbox import Peers, Published
 
 HOLD_NS = 500_000_000
 """Long enough for TCP to send a lost segment again."""
@@ -36,22 +32,15 @@ LOOK_NS = 20_000_000
 """How often held messages are looked at, for a link that is gone or a time that is over."""
 
 
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    clock: Clock
-    desk: Desk
-    peers: Peers
-
-    @property
-    def id(self) -> NodeId: ...
-
-
 class MessageOrder:
     """Numbers the messages of one node, and holds those that come too early."""
 
-    def __init__(self, node: Host, deliver: Callable[[Published], None]) -> None:
+    def __init__(
+        self, node: NodeState[ShardState], desk: Desk, peers: Peers, deliver: Callable[[Published], None]
+    ) -> None:
         self._node = node
+        self._desk = desk
+        self._peers = peers
         self._deliver = deliver
         self._number = 0
         self._received: dict[NodeId, int] = {}
@@ -103,7 +92,7 @@ class MessageOrder:
         for node, number in published.follows:
             if node in self._held and self._held[node][0][0].number <= number:
                 return True
-            if self._received.get(node, 0) < number and self._node.peers.linked(node):
+            if self._received.get(node, 0) < number and self._peers.linked(node):
                 return True
         return False
 
@@ -130,7 +119,7 @@ class MessageOrder:
     def _look_later(self) -> None:
         if self._held and not self._timer_runs:
             self._timer_runs = True
-            self._node.desk.timers.at(self._node.clock.monotonic_ns() + LOOK_NS, self._on_timer)
+            self._desk.timers.at(self._node.clock.monotonic_ns() + LOOK_NS, self._on_timer)
 
     def _on_timer(self) -> None:
         self._timer_runs = False

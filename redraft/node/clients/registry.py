@@ -17,6 +17,7 @@ from typing import Any
 
 from redraft.common.clock import Clock
 from redraft.config.settings import Settings
+from redraft.node.base.events import Event
 from redraft.node.base.timers import Timers
 from redraft.node.clients.session import NO_REPLY, Blocked, ReplyMode, Session
 from redraft.node.clients.unknown_outcome import ends_with_lost_leader, tells_of_lost_leader, without_lost_leader
@@ -34,11 +35,10 @@ SENT_SOON = 512
 class Desk:
     """The sessions of one node."""
 
-    def __init__(self, settings: Settings, clock: Clock, resume: Callable[[Session], None]) -> None:
+    def __init__(self, settings: Settings, clock: Clock) -> None:
         """`resume` looks at what a session has sent while it was blocked."""
         self._settings = settings
         self._clock = clock
-        self.resume = resume
         self.clients: dict[int, Session] = {}
         """The clients' sessions by id, in order of arrival. Guests are not included."""
         self.parts: dict[int, Session] = {}
@@ -51,7 +51,7 @@ class Desk:
         self.soon: dict[Session, None] = {}
         """Sessions that have got messages, and will be in `outgoing` within the next ticks, in order."""
         self.timers = Timers()
-        self.on_close: list[Callable[[Session], None]] = []
+        self.session_closed: Event[[Session]] = Event()
         """Called with each session that has ended, guests among them."""
         self.woken: dict[Session, None] = {}
         """Sessions that are not blocked any more, and are to go on, in order."""
@@ -60,6 +60,16 @@ class Desk:
         self.moments: Iterator[int] = count(1)
         """Numbers that tell in which order bytes came in and permissions were made (`permission`)."""
         self._next_id = 1
+        self.batched_calls: dict[int, Callable[[], list[tuple[Session, list[bytes]]]]] = {}
+        """For each internal session that carries commands of several clients: lists who sent which, for the slowlog."""
+        self.resumed: Event[[Session]] = Event()
+        """A session may continue with its queued input."""
+        self.unwatching: Event[[Session]] = Event()
+        """A session's transaction was discarded, so its watches must end, here and at the leader."""
+
+    def resume(self, session: Session) -> None:
+        """Let a session continue with its queued input."""
+        self.resumed.emit(session)
 
     def open(self, address: str, local_address: str, *, unix: bool = False) -> Session:
         """A client has connected."""
@@ -90,8 +100,7 @@ class Desk:
         self.outgoing.pop(session, None)
         self.soon.pop(session, None)
         self.woken.pop(session, None)
-        for forget in self.on_close:
-            forget(session)
+        self.session_closed.emit(session)
         if session.link is not None:
             session.link.close()
         if (blocked := session.blocked) is not None:

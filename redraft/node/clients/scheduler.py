@@ -35,6 +35,7 @@ from redraft.common.log_throttle import Often
 from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.keyspace.keyspace import Keyspace
+from redraft.node.base.events import Event
 from redraft.node.clients.registry import Desk
 from redraft.node.clients.session import Segment, Session
 
@@ -81,21 +82,20 @@ def walk_ns(keyspace: Keyspace, session: Session, command: Command, argv: list[b
 class Turns:
     """The turns of one node's sessions."""
 
-    def __init__(
-        self, settings: Settings, clock: Clock, desk: Desk, often: Often, parse: Callable[[Session, bytes], None]
-    ) -> None:
+    def __init__(self, settings: Settings, clock: Clock, desk: Desk, often: Often) -> None:
         """`parse` takes a piece of what a session has sent."""
         self._settings = settings
         self._clock = clock
         self._desk = desk
         self._often = often
-        self._parse = parse
         self._ends_ns = 0
         """When the present turn is over."""
         self.resting: dict[Session, None] = {}
         """The sessions that have had their turn and wait for the next, in order."""
         self._paused: dict[Session, bool] = {}
         """The sessions under backpressure, and whether each has missed a turn."""
+        self.chunk_ready: Event[[Session, bytes]] = Event()
+        """The next chunk of a session's buffered input is due to be parsed."""
 
     def begin(self) -> None:
         """Begin a session's turn."""
@@ -198,7 +198,7 @@ class Turns:
             size = wanted + (PIECE_BYTES if is_fast else SLOW_PIECE_BYTES)
             if len(data) > size:
                 unread.appendleft(data[size:])
-            self._parse(session, bytes(data[:size]))
+            self.chunk_ready.emit(session, bytes(data[:size]))
 
     def go_on(self) -> None:
         """Give each resting session another turn while the tick has time; the others come first in the next tick."""

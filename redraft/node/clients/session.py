@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any
 
 from redraft.commands.command import Command
 from redraft.errors import CommandError
+from redraft.ids import NodeId
 from redraft.resp.encoder import encode
 from redraft.resp.parser import RequestParser
 from redraft.shard.batch import Batch
@@ -98,6 +99,7 @@ class Session:
     __slots__ = (
         "address",
         "arrival",
+        "asker",
         "authenticated",
         "backlog",
         "backlog_arrival",
@@ -224,6 +226,8 @@ class Session:
         """Whether its client is at another node (see `guests`)."""
         self.whole: Session | None = None
         """The session for whose command this one executes a shard's share (see `spread`); otherwise None."""
+        self.asker: tuple[NodeId, int] | None = None
+        """For a proxy session: the forwarding node, and the id of the session there."""
         self.is_surplus = False
         """Whether it was let in beyond `maxclients`, since it may be another node."""
         self.wait_began_ms = 0

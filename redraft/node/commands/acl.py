@@ -15,7 +15,7 @@ from redraft.commands.table import command, container
 from redraft.config.access_rules import password_digest
 from redraft.errors import CommandError
 from redraft.node.commands.command import public_commands
-from redraft.node.session_context import SessionContext
+from redraft.node.node import SessionContext
 from redraft.resp.reply import OK, DoubleText, Map, SetReply
 
 DEFAULT_USER = b"default"

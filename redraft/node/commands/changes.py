@@ -17,8 +17,7 @@ from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.ids import CONFIG_GROUP, Index
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
-from redraft.node.session_context import SessionContext
-from redraft.node.shards.context import Side
+from redraft.node.node import Node, SessionContext
 from redraft.raft.errors import CompactedError
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import Entry, EntryKind
@@ -33,7 +32,7 @@ LOOK_NS = 20_000_000
 MOST_PIECE_BYTES = 4 << 20
 
 
-def _group(node: Side, word: bytes, first: int) -> RaftNode:
+def _group(node: Node, word: bytes, first: int) -> RaftNode:
     """This node's member of a group that it has data of. Raises CommandError."""
     number = parse.integer_in(word, first, len(node.sides), f"ERR the shards are 1 to {len(node.sides)}")
     if number == CONFIG_GROUP:
@@ -69,7 +68,7 @@ def _told(found: list[Entry], count: int) -> list[Any]:
     summary="Tell committed writes of a shard, in order",
 )  # fmt: skip
 def changes(context: SessionContext, argv: list[bytes]) -> Any:
-    node, session = context.node.whole, context.session
+    node, session = context.node, context.session
     raft = _group(node, argv[2], 1)
     if argv[3].upper() != b"FROM" or len(argv) % 2 == 0:
         raise CommandError(SYNTAX)
@@ -93,7 +92,7 @@ def changes(context: SessionContext, argv: list[bytes]) -> Any:
     return NO_REPLY
 
 
-def _look_later(node: Side, session: Session, blocked: Blocked, raft: RaftNode, first: Index, count: int) -> None:
+def _look_later(node: Node, session: Session, blocked: Blocked, raft: RaftNode, first: Index, count: int) -> None:
     """Poll the log until there is a change."""
 
     def look() -> None:
@@ -118,7 +117,7 @@ def _look_later(node: Side, session: Session, blocked: Blocked, raft: RaftNode, 
     " commit index; with BEFORE also the index and the term of the last committed entry before them",
 )  # fmt: skip
 def raw_entries(context: SessionContext, argv: list[bytes]) -> Any:
-    raft = _group(context.node.whole, argv[2], CONFIG_GROUP)
+    raft = _group(context.node, argv[2], CONFIG_GROUP)
     if [word.upper() for word in argv[4:]] not in ([], [b"BEFORE"]):
         raise CommandError(SYNTAX)
     first = Index(max(1, parse.positive(argv[3])))
@@ -136,7 +135,7 @@ def raw_entries(context: SessionContext, argv: list[bytes]) -> Any:
     " slots that have all their keys there",
 )  # fmt: skip
 def image(context: SessionContext, argv: list[bytes]) -> Any:
-    node = context.node.whole
+    node = context.node
     _group(node, argv[2], 1)
     group = node.sides[int(argv[2]) - 1].shard.group
     node.copier.keep(context.session, group)
@@ -149,7 +148,7 @@ def image(context: SessionContext, argv: list[bytes]) -> Any:
     summary="For backups: bytes of a file of that copy: <name> <offset> <size>",
 )  # fmt: skip
 def image_read(context: SessionContext, argv: list[bytes]) -> Any:
-    node, size = context.node.whole, min(MOST_PIECE_BYTES, parse.positive(argv[4]))
+    node, size = context.node, min(MOST_PIECE_BYTES, parse.positive(argv[4]))
     node.copier.read(context.session, argv[2].decode("latin-1"), parse.positive(argv[3]), size)
     node.desk.block(context.session, Blocked("copy"))
     return NO_REPLY

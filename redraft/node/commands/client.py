@@ -13,9 +13,8 @@ from redraft.node.clients.client_info import describe
 from redraft.node.clients.hello import checked_name
 from redraft.node.clients.incremental import Steps
 from redraft.node.clients.session import NO_REPLY, ReplyMode, Session
+from redraft.node.node import Node, SessionContext
 from redraft.node.replica.blocking import end_early
-from redraft.node.session_context import SessionContext
-from redraft.node.shards.context import Side
 from redraft.resp.reply import OK, Map, SetReply, Verbatim
 
 CLIENT_TYPES = (b"normal", b"master", b"replica", b"slave", b"pubsub")
@@ -45,7 +44,7 @@ def _describing(asking: Session, now_ms: int, sessions: list[Session], argv: lis
     return Verbatim("txt", "".join(lines).encode("latin-1"))
 
 
-def _by_age(node: Side) -> list[Session]:
+def _by_age(node: Node) -> list[Session]:
     clients = (session for session in node.desk.clients.values() if session.link is None)
     return sorted(clients, key=lambda session: session.id)
 

@@ -22,7 +22,7 @@ from redraft.ids import NO_NODE, SLOT_COUNT, NodeId
 from redraft.node.admission.redirect import host_and_port
 from redraft.node.clients.session import NO_REPLY
 from redraft.node.dispatch.forward_request import ForwardedRequest
-from redraft.node.session_context import SessionContext
+from redraft.node.node import Node, SessionContext
 from redraft.node.shards.context import Side
 from redraft.resp.reply import OK, Map, Verbatim
 
@@ -49,42 +49,42 @@ _anyone = partial(command, flags="stale", group="cluster")
 container("CLUSTER", -2, group="cluster", since="3.0.0", summary="The cluster as Redis Cluster tells it")
 
 
-def name_of(node: Side, member: NodeId) -> bytes:
+def name_of(node: Node, member: NodeId) -> bytes:
     """A node's name: 40 hexadecimal digits."""
     return hashlib.sha1(f"{node.cluster.id} {member}".encode()).hexdigest().encode()
 
 
-def _host_and_port(node: Side, member: NodeId) -> tuple[bytes, int]:
+def _host_and_port(node: Node, member: NodeId) -> tuple[bytes, int]:
     host, port = host_and_port(node.members.address(member))
     return host.encode(), port
 
 
-def _members(side: Side) -> list[NodeId]:
+def _members(node: Node, side: Side) -> list[NodeId]:
     """A shard's leader, then those of its nodes that lead nothing, as far as their addresses are known. While no leader
     is reached, all of its nodes, the reachable ones first: cluster clients take a shard without nodes for an error."""
     leader = side.redirect.reached_leader()
-    masters = {each.shard.raft.leader_id for each in side.sides} - {leader} if leader != NO_NODE else set()
-    members = {*side.members.of_shard(side.shard), leader} - masters - {NO_NODE}
-    known = filter(side.members.address, members)
-    return sorted(known, key=lambda member: (member != leader, not _is_online(side, member), member))
+    masters = {each.shard.raft.leader_id for each in node.sides} - {leader} if leader != NO_NODE else set()
+    members = {*node.members.of_shard(side.shard), leader} - masters - {NO_NODE}
+    known = filter(node.members.address, members)
+    return sorted(known, key=lambda member: (member != leader, not _is_online(node, member), member))
 
 
-def _all_members(node: Side) -> list[NodeId]:
+def _all_members(node: Node) -> list[NodeId]:
     """All nodes of all shards whose address is known, the first shard's leader first."""
-    return list(dict.fromkeys(member for side in node.sides for member in _members(side)))
+    return list(dict.fromkeys(member for side in node.sides for member in _members(node, side)))
 
 
-def _led(node: Side, member: NodeId) -> list[tuple[int, int]]:
+def _led(node: Node, member: NodeId) -> list[tuple[int, int]]:
     """The slots of the shards that a node leads, as ranges."""
     return [each for side, each in _ranges(node) if side.shard.raft.leader_id == member]
 
 
-def _ranges(node: Side) -> list[tuple[Side, tuple[int, int]]]:
+def _ranges(node: Node) -> list[tuple[Side, tuple[int, int]]]:
     """Each range of slots, with the side of its shard, in the order of the shards."""
     return [(side, each) for side, slots in zip(node.sides, node.slot_map.ranges(), strict=True) for each in slots]
 
 
-def _is_online(node: Side, member: NodeId) -> bool:
+def _is_online(node: Node, member: NodeId) -> bool:
     return member == node.id or node.peers.linked(member)
 
 
@@ -100,7 +100,7 @@ def myid(context: SessionContext, argv: list[bytes]) -> Any:
 def myshardid(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     led = [side.shard.group for side in node.sides if side.shard.raft.leader_id == node.id]
-    group = (led or [node.shard.group])[0]
+    group = (led or [context.side.shard.group])[0]
     return hashlib.sha1(f"{node.cluster.id} shard {group}".encode()).hexdigest().encode()
 
 
@@ -111,9 +111,9 @@ def myshardid(context: SessionContext, argv: list[bytes]) -> Any:
 def links(context: SessionContext, argv: list[bytes]) -> Any:
     """Each node speaks over the links that it has opened, and listens at the others."""
     node = context.node
-    peers, incoming = node.peers, node.incoming
+    peers, inbound = node.peers, node.inbound
     began_ms = node.now_ms - node.steady_ms
-    found = [(b"from", peer, began_ms + since_ms, b"r") for peer, since_ms in incoming.linked_since_ms().items()]
+    found = [(b"from", peer, began_ms + since_ms, b"r") for peer, since_ms in inbound.linked_since_ms().items()]
     found += [(b"to", peer, peers.linked_since_ms(peer), b"w") for peer in peers.linked_to()]
     return [
         Map(
@@ -168,7 +168,7 @@ def slots(context: SessionContext, argv: list[bytes]) -> Any:
         return [*_host_and_port(node, member), name_of(node, member), Map([])]
 
     def of_shard(side: Side) -> list[Any]:
-        members = _members(side)
+        members = _members(node, side)
         return [told(member) for member in members if member == members[0] or _is_online(node, member)]
 
     return [[first, last, *of_shard(side)] for side, (first, last) in _ranges(node)]
@@ -184,17 +184,17 @@ def shards(context: SessionContext, argv: list[bytes]) -> Any:
         Map(
             [
                 (b"slots", [slot for each in slots for slot in each]),
-                (b"nodes", [_shard_node(side, member) for member in _members(side)]),
+                (b"nodes", [_shard_node(node, side, member) for member in _members(node, side)]),
             ]
         )
         for side, slots in zip(node.sides, node.slot_map.ranges(), strict=True)
     ]
 
 
-def _shard_node(node: Side, member: NodeId) -> Map:
+def _shard_node(node: Node, side: Side, member: NodeId) -> Map:
     host, port = _host_and_port(node, member)
-    leader = node.shard.raft.leader
-    offset = node.shard.applied.index
+    leader = side.shard.raft.leader
+    offset = side.shard.applied.index
     if leader is not None and member in leader.followers:
         offset = leader.followers[member].match
     return Map(
@@ -203,16 +203,16 @@ def _shard_node(node: Side, member: NodeId) -> Map:
             (b"port", port),
             (b"ip", host),
             (b"endpoint", host),
-            (b"role", b"master" if member == node.shard.raft.leader_id else b"replica"),
+            (b"role", b"master" if member == side.shard.raft.leader_id else b"replica"),
             (b"replication-offset", offset),
             (b"health", b"online" if _is_online(node, member) else b"fail"),
         ]
     )
 
 
-def _line(node: Side, member: NodeId) -> str:
+def _line(node: Node, member: NodeId) -> str:
     """A node as CLUSTER NODES shows it; one that leads nothing is a replica of the first shard's leader."""
-    raft = node.shard.raft
+    raft = node.sides[0].shard.raft
     host, port = _host_and_port(node, member)
     leads = _led(node, member)
     flags = ["myself"] if member == node.id else []
@@ -274,9 +274,9 @@ def failover(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(errors.NOT_IN_MULTI)
     if len(argv) > 2:
         raise CommandError("ERR leadership is not taken by force: without a leader the nodes elect one by themselves")
-    if node.shard.raft.leader is not None:
+    if context.side.shard.raft.leader is not None:
         raise CommandError("ERR You should send CLUSTER FAILOVER to a replica")
-    node.forwarding.forward(ForwardedRequest(context.session, [[b"REDRAFT", b"TRANSFER", b"%d" % node.id]]))
+    context.side.forwarding.forward(ForwardedRequest(context.session, [[b"REDRAFT", b"TRANSFER", b"%d" % node.id]]))
     return NO_REPLY
 
 

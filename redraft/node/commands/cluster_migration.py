@@ -20,8 +20,7 @@ from redraft.levels import MOVES
 from redraft.node.base.slot_map import place_of
 from redraft.node.commands.cluster import name_of
 from redraft.node.commands.plans import follow_plan
-from redraft.node.session_context import SessionContext
-from redraft.node.shards.context import Side
+from redraft.node.node import Node, SessionContext
 from redraft.resp.reply import Map
 from redraft.shard.shard import Shard
 from redraft.slots import in_ranges, ranges_of
@@ -125,20 +124,20 @@ def _import(context: SessionContext, argv: list[bytes]) -> Any:
     return follow_plan(context, argv, plan, ask)
 
 
-def _task_id(node: Side, number: int) -> bytes:
+def _task_id(node: Node, number: int) -> bytes:
     return hashlib.sha1(f"{node.cluster.id} move {number}".encode()).hexdigest().encode()
 
 
-def _maybe_shard(node: Side, group: GroupId) -> Shard | None:
+def _maybe_shard(node: Node, group: GroupId) -> Shard | None:
     """None for a new shard that this node has not made yet."""
     return node.sides[place_of(group)].shard if place_of(group) < len(node.sides) else None
 
 
-def _status(node: Side, number: int, move: SlotMove, end: EndMove | None) -> Map:
+def _status(node: Node, number: int, move: SlotMove, end: EndMove | None) -> Map:
     """A task, under way or over, in Redis's fields."""
     source, to = (_maybe_shard(node, group) for group in (move.source, move.to))
     source_leader, to_leader = (NO_NODE if shard is None else shard.raft.leader_id for shard in (source, to))
-    progress = node.whole.moving.progress.get(number)
+    progress = node.moving.progress.get(number)
     if end is not None:
         state = b"completed" if end.is_done else b"canceled"
         figures = end.attempts - 1, end.began_ms, end.began_ms, end.ended_ms, end.pause_us // 1000

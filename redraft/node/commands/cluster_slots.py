@@ -18,8 +18,7 @@ from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT
 from redraft.keyspace.slot_counts import COUNTED_KEYS
 from redraft.node.clients.incremental import Steps
-from redraft.node.session_context import SessionContext
-from redraft.node.shards.context import Side
+from redraft.node.node import Node, SessionContext
 from redraft.resp.reply import Map
 from redraft.slots import key_slot
 
@@ -116,7 +115,7 @@ def _limit_and_order(words: list[bytes]) -> tuple[int, bool]:
     return limit or SLOT_COUNT, order != b"asc"
 
 
-def _figures(node: Side, first: int, last: int) -> Generator[None, None, list[list[int]]]:
+def _figures(node: Node, first: int, last: int) -> Generator[None, None, list[list[int]]]:
     """Of each of the slots from one to another, how many keys stand there, and the other metrics where these are
     counted."""
     owners = node.slot_map.owners

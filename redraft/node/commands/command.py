@@ -12,7 +12,7 @@ from redraft.commands.command import Command
 from redraft.commands.table import command, container
 from redraft.common import glob
 from redraft.errors import CommandError
-from redraft.node.session_context import SessionContext
+from redraft.node.node import SessionContext
 from redraft.resp.budget import collect
 from redraft.resp.reply import Map, SetReply, Status
 

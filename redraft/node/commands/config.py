@@ -15,8 +15,7 @@ from redraft.config.scalar_types import Secret
 from redraft.errors import CommandError
 from redraft.node.base.shared_config import ConfigRequest, RewriteConfig, SetConfig
 from redraft.node.clients.session import NO_REPLY, Blocked
-from redraft.node.session_context import SessionContext
-from redraft.node.shards.context import Side
+from redraft.node.node import Node, SessionContext
 from redraft.resp.reply import OK, Map
 
 log = logging.getLogger("redraft.node")
@@ -66,7 +65,7 @@ def rewrite(context: SessionContext, argv: list[bytes]) -> Any:
 
 def _execute(context: SessionContext, request: ConfigRequest) -> Any:
     """Execute a request in this process, or with `--processes` in all of them."""
-    node, session = context.node.whole, context.session
+    node, session = context.node, context.session
     settings, shared = node.settings, node.shared_config
     if shared is not None and not context.in_transaction:
         shared.submit(request, lambda error: node.desk.unblock(session, error or _succeeded(node, request)))
@@ -81,7 +80,7 @@ def _execute(context: SessionContext, request: ConfigRequest) -> Any:
     return _succeeded(node, request)
 
 
-def _succeeded(node: Side, request: ConfigRequest) -> Any:
+def _succeeded(node: Node, request: ConfigRequest) -> Any:
     """Act on a request that can no longer be rolled back; return the reply."""
     if isinstance(request, SetConfig):
         named = {name.decode("latin-1").lower() for name, _ in request.pairs}

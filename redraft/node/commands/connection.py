@@ -11,7 +11,7 @@ from redraft.errors import CommandError
 from redraft.node.clients.client_info import describe
 from redraft.node.clients.hello import check_credentials, check_is_in, checked_name, greeting
 from redraft.node.clients.session import NO_REPLY, ReplyMode
-from redraft.node.session_context import SessionContext
+from redraft.node.node import SessionContext
 from redraft.node.stats.acl_log import Refusal
 from redraft.resp.reply import OK, PONG, Map, Status
 
@@ -51,7 +51,7 @@ def echo(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def select(context: SessionContext, argv: list[bytes]) -> Any:
     # A guest's own node has checked that the database exists; if it does not here, its commands say so.
-    count = parse.INT_MAX if context.session.is_guest else context.node.databases()
+    count = parse.INT_MAX if context.session.is_guest else context.side.databases()
     context.session.database = parse.database_number(argv[1], count)
     return OK
 
@@ -111,7 +111,7 @@ def _passwords_of_hello(argv: list[bytes]) -> Iterator[int]:
     traits="after_replies greets", secrets=_passwords_of_hello,
 )  # fmt: skip
 def hello(context: SessionContext, argv: list[bytes]) -> Any:
-    node, session = context.node, context.session
+    session = context.session
     asked = greeting(argv, session.protocol)
     if asked.credentials is not None:
         _authenticate(context, argv, *asked.credentials)
@@ -125,8 +125,8 @@ def hello(context: SessionContext, argv: list[bytes]) -> Any:
             (b"version", REDIS_VERSION.encode()),
             (b"proto", asked.protocol),
             (b"id", session.id),
-            (b"mode", node.redirect.mode.encode()),
-            (b"role", node.redirect.role.encode().replace(b"slave", b"replica")),
+            (b"mode", context.side.redirect.mode.encode()),
+            (b"role", context.side.redirect.role.encode().replace(b"slave", b"replica")),
             (b"modules", []),
         ]
     )

@@ -21,7 +21,7 @@ from redraft.errors import CommandError
 from redraft.keyspace.database import Database
 from redraft.node.base.slot_map import SHUT
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
-from redraft.node.session_context import SessionContext
+from redraft.node.node import Node, SessionContext
 from redraft.node.shards.context import Side
 from redraft.resp.reply import (
     NIL_ARRAY,
@@ -82,7 +82,7 @@ def sleep(context: SessionContext, argv: list[bytes]) -> Any:
     return NO_REPLY
 
 
-def sleep_first(node: Side, session: Session, then: Callable[[], None]) -> bool:
+def sleep_first(node: Node, session: Session, then: Callable[[], None]) -> bool:
     """Sleep for as long as the transaction's DEBUG SLEEPs add up to, then call `then`. Returns False if it has none.
     (Nobody else is served meanwhile, so nobody sees when the rest of it is done.)"""
     took_ns = 0
@@ -99,30 +99,26 @@ def _sleep_ns(argv: list[bytes]) -> int:
     return int(min(max(parse.floating(argv[2]), 0.0), LONGEST_SLEEP_S) * 1e9)
 
 
-def _fall_asleep(node: Side, session: Session, took_ns: int, on_wake: Callable[[], None]) -> None:
+def _fall_asleep(node: Node, session: Session, took_ns: int, on_wake: Callable[[], None]) -> None:
     node.pause.begin(took_ns // 1_000_000, writes_only=False)
     node.desk.block(session, Blocked("sleep", deadline_ns=node.clock.monotonic_ns() + took_ns, on_timeout=on_wake))
 
 
-def _has_slept(node: Side, session: Session, argv: list[bytes], took_ns: int) -> None:
+def _has_slept(node: Node, session: Session, argv: list[bytes], took_ns: int) -> None:
     sleeping = node.table.find(b"debug|sleep")
     assert sleeping is not None
     if took_ns >= node.observer.slow_ns:
         node.observer.on_slow(session, sleeping, argv, took_ns)
 
 
-def _has_replica(side: Side) -> bool:
-    return side.loading or side.shard.is_held
-
-
 def _locate(context: SessionContext, key: bytes) -> tuple[Database, int]:
     """The session's database in the local replica of a key's shard, and that shard's time in ms."""
-    node = context.node.whole
+    node = context.node
     place = 0 if node.switch is None else node.slot_map.places[key_slot(key)]
     if place == SHUT:
         raise CommandError("TRYAGAIN the key's slot is being migrated")
     side = node.sides[place]
-    if not _has_replica(side):
+    if not side.shard.is_held:
         raise CommandError(f"ERR this node has no replica of shard {place + 1}; send DEBUG to a node that has one")
     side.visit()  # Updates an idle shard's time.
     database = side.shard.keyspace.maybe_database(context.session.database)
@@ -234,9 +230,9 @@ def listpack(context: SessionContext, argv: list[bytes]) -> Any:
 @_sub("DEBUG HTSTATS", -3, summary="Count the keys of a database, and those with a time to live")
 def htstats(context: SessionContext, argv: list[bytes]) -> Any:
     number = parse.integer(argv[2])
-    if not 0 <= number < context.node.databases():
+    if not 0 <= number < context.side.databases():
         raise CommandError("ERR Out of range database")
-    keyspaces = [side.shard.keyspace for side in context.node.sides if _has_replica(side)]
+    keyspaces = [side.shard.keyspace for side in context.node.sides if side.shard.is_held]
     databases = [each.databases[number] for each in keyspaces if number in each.databases]
     text = (
         f"[Dictionary HT]\n number of elements: {sum(map(len, databases))}\n"
@@ -324,3 +320,7 @@ _PROTOCOL: dict[str, Any] = {
     "true": True,
     "false": False,
 }
+
+
+def _has_replica(side: Side) -> bool:
+    return side.shard.is_held

@@ -13,7 +13,7 @@ from redraft.common.glob import matcher
 from redraft.errors import CommandError
 from redraft.levels import SCRIPTS
 from redraft.node.commands.scripting import CALLED, KEYS, check_flush_mode, kill_script, scripts_of
-from redraft.node.session_context import SessionContext
+from redraft.node.node import SessionContext
 from redraft.rdb import functions as payloads
 from redraft.rdb.errors import PayloadError
 from redraft.resp.reply import OK, Map, SetReply, Status
@@ -132,7 +132,7 @@ def function_list(context: SessionContext, argv: list[bytes]) -> Any:
         else:
             raise CommandError(f"ERR Unknown argument {errors.printable(word)}")
     found = []
-    for library in context.node.scripts.functions.libraries(context.node.shard.keyspace.library):
+    for library in context.side.scripts.functions.libraries(context.side.shard.keyspace.library):
         name = library.name.encode("latin-1")
         if matches is not None and not matches(name.lower()):
             continue
@@ -154,7 +154,7 @@ def function_list(context: SessionContext, argv: list[bytes]) -> Any:
     complexity="O(N) where N is the number of functions",
 )  # fmt: skip
 def function_dump(context: SessionContext, argv: list[bytes]) -> Any:
-    return payloads.dump(list(context.node.shard.keyspace.library.functions.values()))
+    return payloads.dump(list(context.side.shard.keyspace.library.functions.values()))
 
 
 @_function(
@@ -164,7 +164,7 @@ def function_dump(context: SessionContext, argv: list[bytes]) -> Any:
 def function_stats(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
     running = node.busy.running()
-    libraries = node.scripts.functions.libraries(node.shard.keyspace.library)
+    libraries = context.side.scripts.functions.libraries(context.side.shard.keyspace.library)
     functions = sum(len(each.functions) for each in libraries)
     counts = Map([(b"libraries_count", len(libraries)), (b"functions_count", functions)])
     return Map([(b"running_script", running), (b"engines", Map([(b"LUA", counts)]))])

@@ -19,9 +19,8 @@ from redraft.node.clients.client_info import SESSION_BYTES
 from redraft.node.clients.session import Session
 from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD
 from redraft.node.commands.connection import REDIS_VERSION
+from redraft.node.node import Node, SessionContext
 from redraft.node.replica.flusher import Phase
-from redraft.node.session_context import SessionContext
-from redraft.node.shards.context import Side
 from redraft.node.stats.command_stats import commandstats, latencystats
 from redraft.node.stats.counters import TICK_BUCKETS
 from redraft.node.status import info_sections
@@ -66,9 +65,9 @@ def human(size: float) -> str:
     return f"{size:.2f}{unit}"
 
 
-def _of_scripts(node: Side) -> dict[str, object]:
+def _of_scripts(node: Node) -> dict[str, object]:
     """Scripts and functions run in one Lua, which counts as that of the scripts."""
-    library, lua = node.shard.keyspace.library, node.scripts.memory_bytes()
+    library, lua = node.sides[0].shard.keyspace.library, node.sides[0].scripts.memory_bytes()
     scripts: dict[str, bytes] = {}
     for side in node.sides:
         scripts |= side.shard.keyspace.library.scripts
@@ -79,7 +78,7 @@ def _of_scripts(node: Side) -> dict[str, object]:
         "used_memory_lua_human": human(lua),
         "used_memory_scripts_eval": of_scripts,
         "number_of_cached_scripts": len(scripts),
-        "number_of_functions": sum(len(each.functions) for each in node.scripts.functions.libraries(library)),
+        "number_of_functions": sum(len(each.functions) for each in node.sides[0].scripts.functions.libraries(library)),
         "number_of_libraries": len(library.functions),
         "used_memory_vm_functions": 0,
         "used_memory_vm_total": lua,
@@ -95,16 +94,16 @@ def _none(names: str) -> Lines:
     return dict.fromkeys(names.split(), 0)
 
 
-def _server(node: Side) -> Lines:
+def _server(node: Node) -> Lines:
     settings = node.settings
     uptime_s = (node.clock.monotonic_ns() - node.started_ns) // 1_000_000_000
-    now_us = node.state_us()
+    now_us = node.sides[0].clocks.now_us()
     return {
         "redis_version": REDIS_VERSION,
         "redis_git_sha1": "00000000",
         "redis_git_dirty": 0,
         "redis_build_id": f"redraft-{__version__}",
-        "redis_mode": node.redirect.mode,
+        "redis_mode": node.sides[0].redirect.mode,
         "os": f"{platform.system()} {platform.release()} {platform.machine()}",
         "arch_bits": 64,
         "monotonic_clock": "POSIX clock_gettime",
@@ -129,7 +128,7 @@ def _server(node: Side) -> Lines:
     }
 
 
-def _clients(node: Side) -> Lines:
+def _clients(node: Node) -> Lines:
     clients = _sessions(node)
     return {
         "connected_clients": len(clients),
@@ -147,7 +146,7 @@ def _clients(node: Side) -> Lines:
     }
 
 
-def _sessions(node: Side) -> list[Session]:
+def _sessions(node: Node) -> list[Session]:
     """The sessions of clients, without those of other nodes."""
     return [session for session in node.desk.clients.values() if session.link is None]
 
@@ -157,15 +156,15 @@ def _unsent_bytes(session: Session) -> int:
     return ready + (session.transport.unsent_bytes if session.transport is not None else 0)
 
 
-def memory(node: Side) -> Lines:
+def memory(node: Node) -> Lines:
     """What the data take, and the whole process beside it. As in Redis, `maxmemory` is of `used_memory` without
     `mem_not_counted_for_evict`: what the log takes, the list of keys that are still to be written to the image, and the
     counts of keys by slot."""
     rss = node.process.rss_bytes()
-    of_keys, _ = node.room.used_bytes()
+    of_keys, _ = node.sides[0].room.used_bytes()
     of_log, unwritten = node.process.buffer_bytes(), sum(each.shard.keyspace.unwritten_bytes() for each in node.sides)
     used = of_keys + of_log + unwritten + sum(each.shard.keyspace.slot_counts_bytes() for each in node.sides)
-    peak = node.room.peak_bytes(used)
+    peak = node.sides[0].room.peak_bytes(used)
     places = sum(side.shard.keyspace.places_bytes() for side in node.sides)
     of_clients = sum(SESSION_BYTES + client.input_bytes() + _unsent_bytes(client) for client in _sessions(node))
     allocated = min(node.process.startup_rss_bytes + of_clients + used, rss)
@@ -211,8 +210,8 @@ def memory(node: Side) -> Lines:
     }
 
 
-def _persistence(node: Side) -> Lines:
-    flusher = node.flusher
+def _persistence(node: Node) -> Lines:
+    flusher = node.sides[0].flusher
     flushes = [side.shard.flush for side in node.sides if side.shard.flush is not None]
     last_s = flusher.last_duration_ms // 1000 if flusher.flushes else -1
     return {
@@ -248,11 +247,11 @@ def _persistence(node: Side) -> Lines:
     }
 
 
-def _stats(node: Side) -> Lines:
+def _stats(node: Node) -> Lines:
     counts = node.statistics
     hits, misses = Lookups.hits_and_misses([side.shard.executor.lookups for side in node.sides])
     reap = node.table.find(b"redraft|reap")
-    exceeded_ms, exceeded_now_ms = node.evictor.exceeded_ms()
+    exceeded_ms, exceeded_now_ms = node.sides[0].evictor.exceeded_ms()
     return {
         "total_connections_received": counts.connections_received,
         "total_commands_processed": node.observer.commands_processed(),
@@ -300,21 +299,21 @@ def _stats(node: Side) -> Lines:
     }
 
 
-def _replication(node: Side) -> Lines:
-    leader = node.shard.raft.leader
-    applied = node.shard.applied.index
-    lines: Lines = {"role": node.redirect.role}
-    if node.redirect.role != "master":
-        known = node.redirect.leader()
+def _replication(node: Node) -> Lines:
+    leader = node.sides[0].shard.raft.leader
+    applied = node.sides[0].shard.applied.index
+    lines: Lines = {"role": node.sides[0].redirect.role}
+    if node.sides[0].redirect.role != "master":
+        known = node.sides[0].redirect.leader()
         host, port = host_and_port(node.members.address(known) if known else "")
-        lag_ms = node.reads.lag_ms()
+        lag_ms = node.sides[0].reads.lag_ms()
         lines |= {
             "master_host": host,
             "master_port": port,
             "master_link_status": "up" if known else "down",
             "master_last_io_seconds_ago": lag_ms // 1000 if known and lag_ms >= 0 else -1,
-            "master_sync_in_progress": int(node.prepared_snapshot is not None),
-            "slave_read_repl_offset": node.shard.raft.status().last_index,
+            "master_sync_in_progress": int(node.sides[0].prepared_snapshot is not None),
+            "slave_read_repl_offset": node.sides[0].shard.raft.status().last_index,
             "slave_repl_offset": applied,
             "slave_priority": 100,
             "slave_read_only": 1,
@@ -335,34 +334,34 @@ def _replication(node: Side) -> Lines:
         "master_repl_offset": applied,
         "second_repl_offset": -1,
         **_none("repl_backlog_active repl_backlog_size repl_backlog_first_byte_offset repl_backlog_histlen"),
-        "replica_lag_entries": node.reads.lag_entries(),
-        "replica_lag_ms": node.reads.lag_ms(),
+        "replica_lag_entries": node.sides[0].reads.lag_entries(),
+        "replica_lag_ms": node.sides[0].reads.lag_ms(),
     }
 
 
-def _cpu(node: Side) -> Lines:
+def _cpu(node: Node) -> Lines:
     return {f"used_cpu_{name}": f"{seconds:.6f}" for name, seconds in node.process.cpu_seconds().items()}
 
 
-def _errorstats(node: Side) -> Lines:
+def _errorstats(node: Node) -> Lines:
     return {f"errorstat_{code}": f"count={count}" for code, count in sorted(node.observer.errors().items())}
 
 
-def _latencystats(node: Side) -> Lines:
+def _latencystats(node: Node) -> Lines:
     settings = node.settings
     if not settings.latency_tracking:
         return {}
     return latencystats(node.table, [f"{percent:.6g}" for percent in settings.latency_tracking_info_percentiles])
 
 
-def _keyspace(node: Side) -> Lines:
+def _keyspace(node: Node) -> Lines:
     lines: Lines = {}
     keyspaces = [side.shard.keyspace for side in node.sides]
     for number in sorted({number for keyspace in keyspaces for number in keyspace.databases}):
         found = {each.databases[number]: each for each in keyspaces if number in each.databases}
         if keys := sum(keyspace.count_visible(database, is_exact=False) for database, keyspace in found.items()):
             expires = sum(len(database.deadlines) for database in found)
-            ttls_ms = [_mean_ttl_ms(database, node.state_ms) * len(database.deadlines) for database in found]
+            ttls_ms = [_mean_ttl_ms(database, node.sides[0].state_ms) * len(database.deadlines) for database in found]
             lines[f"db{number}"] = f"keys={keys},expires={expires},avg_ttl={sum(ttls_ms) // (expires or 1)}"
     return lines
 
@@ -376,7 +375,7 @@ def _mean_ttl_ms(database: Database, now_ms: int) -> int:
     return max(0, sum(drawn) // len(drawn) - now_ms)
 
 
-SECTIONS: dict[str, tuple[str, Callable[[Side], Lines]]] = {
+SECTIONS: dict[str, tuple[str, Callable[[Node], Lines]]] = {
     "server": ("Server", _server),
     "clients": ("Clients", _clients),
     "memory": ("Memory", memory),
@@ -388,7 +387,7 @@ SECTIONS: dict[str, tuple[str, Callable[[Side], Lines]]] = {
     "commandstats": ("Commandstats", lambda node: commandstats(node.table)),
     "errorstats": ("Errorstats", _errorstats),
     "latencystats": ("Latencystats", _latencystats),
-    "cluster": ("Cluster", lambda node: {"cluster_enabled": int(node.redirect.mode == "cluster")}),
+    "cluster": ("Cluster", lambda node: {"cluster_enabled": int(node.sides[0].redirect.mode == "cluster")}),
     "keyspace": ("Keyspace", _keyspace),
     "raft": ("Raft", info_sections.raft),
     "shards": ("Shards", info_sections.shards),

@@ -15,9 +15,9 @@ from redraft.ids import NodeId
 from redraft.keyspace.keyspace import Keyspace
 from redraft.levels import FIRST
 from redraft.node.clients.session import NO_REPLY, Blocked
+from redraft.node.node import Node, SessionContext
 from redraft.node.replica.flusher import ImageDigest
-from redraft.node.session_context import SessionContext
-from redraft.node.shards.context import Side
+from redraft.node.status.members import member_statuses
 from redraft.node.transport.handshake import join_proof
 from redraft.resp.reply import Map
 
@@ -130,7 +130,7 @@ def shards(context: SessionContext, argv: list[bytes]) -> Any:
                     (b"commit-index", raft.commit_index),
                     (b"applied-index", raft.applied_index if side.shard.is_held else None),
                     (b"keys", _visible_keys(side.shard.keyspace) if side.shard.is_held else None),
-                    (b"replicas", list(side.members.of_shard(side.shard))),
+                    (b"replicas", list(context.node.members.of_shard(side.shard))),
                     (b"learners", list(side.shard.raft.conf.learners)),
                 ]
             )
@@ -190,7 +190,7 @@ def view(context: SessionContext, argv: list[bytes]) -> Any:
     return _statuses(context.node)
 
 
-def _statuses(node: Side) -> list[Map]:
+def _statuses(node: Node) -> list[Map]:
     return [
         Map(
             [
@@ -205,7 +205,7 @@ def _statuses(node: Side) -> list[Map]:
                 (b"forgetful", int(member.forgetful)),
             ]
         )
-        for member in node.members.statuses()
+        for member in member_statuses(node)
     ]
 
 
@@ -226,11 +226,12 @@ def leave(context: SessionContext, argv: list[bytes]) -> Any:
 def digest(context: SessionContext, argv: list[bytes]) -> Any:
     """The digest of the image, which is flushed first: what a restart would read."""
     node, session = context.node, context.session
+    side = node.sides[0]
     if len(argv) > 2:
         shards = len(node.sides)
-        node = node.sides[parse.integer_in(argv[2], 1, shards, f"ERR the shards are 1 to {shards}") - 1]
-    nothing = f"ERR this node has nothing of shard {node.shard.group}"
-    if not node.shard.is_held:
+        side = node.sides[parse.integer_in(argv[2], 1, shards, f"ERR the shards are 1 to {shards}") - 1]
+    nothing = f"ERR this node has nothing of shard {side.shard.group}"
+    if not side.shard.is_held:
         raise CommandError(nothing)
 
     def on_computed(found: ImageDigest) -> None:
@@ -243,8 +244,8 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
         node.desk.unblock(session, Map(pairs))
 
     node.desk.block(session, Blocked("digest"))
-    node.stir()
-    node.flusher.digest(on_computed)
+    side.stir()
+    side.flusher.digest(on_computed)
     return NO_REPLY
 
 
@@ -254,7 +255,7 @@ def digest(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def status(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    found = node.shard.raft.status()
+    found = context.side.shard.raft.status()
     return Map(
         [
             (b"cluster-id", node.cluster.id.encode()),
@@ -266,8 +267,8 @@ def status(context: SessionContext, argv: list[bytes]) -> Any:
             (b"commit-index", found.commit_index),
             (b"applied-index", found.applied_index),
             (b"last-index", found.last_index),
-            (b"flushed-index", node.shard.flushed),
-            (b"serves", int(node.is_in_charge())),
+            (b"flushed-index", context.side.shard.flushed),
+            (b"serves", int(context.side.is_in_charge())),
             (b"version", __version__.encode()),
             (b"feature-level", node.config.table.level),
             (b"clock-offset-ms", node.wall_clocks.offset_ms),

@@ -11,7 +11,7 @@ from redraft.keyspace.sizes import DEADLINE_BYTES, PLACES_BYTES, TABLED_BYTES
 from redraft.node.clients.session import NO_REPLY, Blocked
 from redraft.node.commands.info import human
 from redraft.node.commands.info import memory as figures_of_memory
-from redraft.node.session_context import SessionContext
+from redraft.node.node import SessionContext
 from redraft.resp.reply import OK, Map, Verbatim
 
 LITTLE_BYTES = 5 * 1024 * 1024
@@ -37,7 +37,7 @@ def doctor(context: SessionContext, argv: list[bytes]) -> Any:
         words.append("This node takes very little memory: there is nothing to be said about it.")
     if peak > rss * HIGH_SHARE:
         words.append(f"It took {human(peak)} once and takes {human(rss)} now; MEMORY PURGE gives back what is free.")
-    used, _ = node.room.used_bytes()
+    used, _ = context.side.room.used_bytes()
     if limit and used > limit * 9 // 10:
         words.append(f"Its keys take {human(used)} of the {human(limit)} that maxmemory allows.")
     if sessions and held / len(sessions) > HIGH_CLIENT_BYTES:

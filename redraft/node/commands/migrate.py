@@ -11,7 +11,7 @@ from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.node.clients.migrate_request import migration_of
 from redraft.node.clients.session import NO_REPLY, Blocked
-from redraft.node.session_context import SessionContext
+from redraft.node.node import SessionContext
 
 _IN_TRANSACTION = "ERR MIGRATE cannot be part of a transaction here: it waits for another server"
 

@@ -32,7 +32,7 @@ from redraft.levels import MOVES
 from redraft.node.clients.incremental import Steps
 from redraft.node.commands.plans import follow_plan
 from redraft.node.migration.manager import Moving
-from redraft.node.session_context import SessionContext
+from redraft.node.node import Node, SessionContext
 from redraft.node.shards.context import Side
 from redraft.resp.reply import Map
 from redraft.slots import SlotRanges, bits_of, in_ranges, ranges_of
@@ -92,11 +92,11 @@ def cancel(context: SessionContext, argv: list[bytes]) -> Any:
 def moves(context: SessionContext, argv: list[bytes]) -> Any:
     """Each shard's leader reports the moves out of its shard, since it knows their progress."""
     node = context.node
-    table, here = node.config.table, node.shard.group
+    table, here = node.config.table, context.side.shard.group
     found = [_ended(each) for each in table.ended if each.move.source == here]
     for number, each in table.moves.items():
         if each.source == here:
-            found.append(_under_way(number, each, node.whole.moving, node.clock.monotonic_ns()))
+            found.append(_under_way(number, each, node.moving, node.clock.monotonic_ns()))
     return found
 
 
@@ -156,7 +156,7 @@ def slot_bytes(context: SessionContext, argv: list[bytes]) -> Any:
     return _tell_by_slot(context, argv, _count_bytes)
 
 
-def _tell_by_slot(context: SessionContext, argv: list[bytes], count: Callable[[Side, range], Steps]) -> Any:
+def _tell_by_slot(context: SessionContext, argv: list[bytes], count: Callable[[Node, Side, range], Steps]) -> Any:
     """Answer with a figure for each of the slots that are asked for, and that the shard owns when `count` has returned
     the figures."""
     node = context.node
@@ -164,26 +164,26 @@ def _tell_by_slot(context: SessionContext, argv: list[bytes], count: Callable[[S
     asked = range(first, last + 1)
 
     def steps() -> Steps:
-        found = yield from count(node, asked)
-        slots = [slot for slot in sorted(found) if slot in asked and node.slot_map.owners[slot] == node.place]
+        found = yield from count(node, context.side, asked)
+        slots = [slot for slot in sorted(found) if slot in asked and node.slot_map.owners[slot] == context.side.place]
         return [number for slot in slots for number in (slot, found[slot])]
 
     return context.answer(steps())
 
 
-def _count_keys(node: Side, _: range) -> Steps:
-    while node.shard.keyspace.count_slots(COUNTED_KEYS):
+def _count_keys(node: Node, side: Side, _: range) -> Steps:
+    while side.shard.keyspace.count_slots(COUNTED_KEYS):
         yield
     found = Counter[int]()
-    for database in node.shard.keyspace.databases.values():
+    for database in side.shard.keyspace.databases.values():
         found.update(database.count_by_slot())
     return found
 
 
-def _count_bytes(node: Side, slots: range) -> Steps:
+def _count_bytes(node: Node, side: Side, slots: range) -> Steps:
     found = Counter[int]()
-    for database in [each for each in node.shard.keyspace.databases.values() if each.size]:
-        for slot in [each for each in slots if node.slot_map.owners[each] == node.place]:
+    for database in [each for each in side.shard.keyspace.databases.values() if each.size]:
+        for slot in [each for each in slots if node.slot_map.owners[each] == side.place]:
             for key in database.keys_in_slot(slot):
                 if (value := database.peek(key)) is not None:
                     found[slot] += KEY_BYTES + len(key) + value_bytes(value)

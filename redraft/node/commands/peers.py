@@ -8,7 +8,7 @@ from typing import Any
 from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.levels import INTRODUCTIONS
-from redraft.node.session_context import SessionContext
+from redraft.node.node import SessionContext
 from redraft.node.transport.handshake import NONCE_BYTES, REFUSED, Answerer, answer_hello, is_proof
 
 log = logging.getLogger("redraft.peers")

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from redraft.cluster.slot_moves import CancelMove, MoveSlots, SplitShard
 from redraft.errors import CommandError
 from redraft.node.clients.session import NO_REPLY
-from redraft.node.session_context import SessionContext
+from redraft.node.node import SessionContext
 
 _Change = TypeVar("_Change", SplitShard, MoveSlots, CancelMove)
 _Answer = list[int] | int

@@ -11,7 +11,7 @@ from redraft.commands.table import command, container
 from redraft.common.glob import matcher
 from redraft.node.clients.session import ReplyMode
 from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD, ChannelKind
-from redraft.node.session_context import SessionContext
+from redraft.node.node import SessionContext
 from redraft.resp.reply import Push, Pushes
 
 _listening = partial(command, flags="pubsub noscript loading stale", group="pubsub", traits="in_place while_subscribed")

@@ -12,7 +12,7 @@ from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.ids import GroupId, NodeId
 from redraft.levels import REPLICAS
-from redraft.node.session_context import SessionContext
+from redraft.node.node import SessionContext
 from redraft.resp.reply import OK, Map
 
 _NOT_A_NUMBER = "ERR shards and nodes are whole numbers from 1 on"
@@ -75,6 +75,5 @@ def rebalance(context: SessionContext, argv: list[bytes]) -> Any:
     tips=("request_policy:all_shards", "response_policy:all_succeeded"), traits="for_leader",
 )  # fmt: skip
 def balance_leaders(context: SessionContext, argv: list[bytes]) -> Any:
-    side = context.node
-    side.whole.balance.hand_over(side)
+    context.node.balance.hand_over(context.side)
     return OK

@@ -11,8 +11,8 @@ from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.levels import SCRIPTS
 from redraft.node.clients.session import NO_REPLY
+from redraft.node.node import SessionContext
 from redraft.node.scripts.runner import Scripts
-from redraft.node.session_context import SessionContext
 from redraft.resp.reply import OK
 from redraft.shard.speculation import Trial
 
@@ -108,7 +108,7 @@ def script_flush(trial: Trial, argv: list[bytes]) -> Any:
     tips=("request_policy:all_shards", "response_policy:agg_logical_and"), syntax="sha1...",
 )  # fmt: skip
 def script_exists(context: SessionContext, argv: list[bytes]) -> Any:
-    return [int(context.node.scripts.knows(name)) for name in argv[2:]]
+    return [int(context.side.scripts.knows(name)) for name in argv[2:]]
 
 
 @_script(
@@ -131,7 +131,11 @@ def script_kill(context: SessionContext, argv: list[bytes]) -> Any:
 def kill_script(context: SessionContext, argv: list[bytes], *, is_function: bool) -> Any:
     """Kill the script that runs at this node, or else one that blocks another node. Raises CommandError."""
     node = context.node
-    if not node.busy.is_running and not context.in_transaction and node.forwarding.forward_kill(context.session, argv):
+    if (
+        not node.busy.is_running
+        and not context.in_transaction
+        and context.side.forwarding.forward_kill(context.session, argv)
+    ):
         return NO_REPLY
     node.busy.kill(is_function=is_function)
     return OK

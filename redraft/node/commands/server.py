@@ -12,11 +12,11 @@ from redraft.commands import errors
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
 from redraft.node.admission.redirect import host_and_port
+from redraft.node.base.state import ShutdownRequest
 from redraft.node.clients.session import NO_REPLY, Blocked
 from redraft.node.commands.connection import REDIS_VERSION
-from redraft.node.loop.shutdown import ShutdownRequest
+from redraft.node.node import SessionContext
 from redraft.node.replica.flusher import Phase
-from redraft.node.session_context import SessionContext
 from redraft.resp.reply import OK, Status, Verbatim
 
 _SAVE_IN_PROGRESS = "ERR Background save already in progress"
@@ -27,7 +27,7 @@ _SAVE_IN_PROGRESS = "ERR Background save already in progress"
     tips=("nondeterministic_output",), traits="tells_time",
 )  # fmt: skip
 def time(context: SessionContext, argv: list[bytes]) -> Any:
-    now_us = context.node.state_us()
+    now_us = context.side.clocks.now_us()
     return [b"%d" % (now_us // 1_000_000), b"%d" % (now_us % 1_000_000)]
 
 
@@ -89,7 +89,7 @@ def shutdown(context: SessionContext, argv: list[bytes]) -> Any:
         raise CommandError(errors.SYNTAX)
     if b"abort" in words:
         raise CommandError("ERR No shutdown in progress.")
-    context.node.shutdown_requested = ShutdownRequest(b"nosave" not in words, context.session)
+    context.node.shutdown_requested = ShutdownRequest(b"nosave" not in words)
     return NO_REPLY
 
 
@@ -99,18 +99,18 @@ def shutdown(context: SessionContext, argv: list[bytes]) -> Any:
 )  # fmt: skip
 def role(context: SessionContext, argv: list[bytes]) -> Any:
     node = context.node
-    if node.redirect.role == "master":
-        leader = node.shard.raft.leader
+    if context.side.redirect.role == "master":
+        leader = context.side.shard.raft.leader
         if leader is None or not leader.followers:
             return [b"master", 0, []]
         replicas = [
             [*map(_text, host_and_port(node.members.address(member))), _text(progress.match)]
             for member, progress in sorted(leader.followers.items())
         ]
-        return [b"master", node.shard.applied.index, replicas]
-    known = node.redirect.leader()
+        return [b"master", context.side.shard.applied.index, replicas]
+    known = context.side.redirect.leader()
     host, port = host_and_port(node.members.address(known) if known else "")
-    return [b"slave", host.encode(), port, b"connected" if known else b"connect", node.shard.applied.index]
+    return [b"slave", host.encode(), port, b"connected" if known else b"connect", context.side.shard.applied.index]
 
 
 def _text(value: object) -> bytes:

@@ -8,7 +8,7 @@ from typing import Any
 from redraft.commands import errors, parse
 from redraft.commands.table import command, container
 from redraft.errors import CommandError
-from redraft.node.session_context import SessionContext
+from redraft.node.node import SessionContext
 from redraft.node.stats.command_stats import called, histogram
 from redraft.node.stats.latency_graph import graph
 from redraft.resp.reply import OK, Map, Verbatim

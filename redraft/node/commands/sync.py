@@ -16,7 +16,7 @@ from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.clients.sync_request import Parts
-from redraft.node.session_context import SessionContext
+from redraft.node.node import Node, SessionContext
 from redraft.node.shards.context import Side
 from redraft.resp.reply import OK
 
@@ -54,7 +54,7 @@ def sync(context: SessionContext, argv: list[bytes]) -> Any:
 def psync(context: SessionContext, argv: list[bytes]) -> Any:
     reply = sync(context, argv)
     node = context.node
-    context.session.out.append(b"+FULLRESYNC %s %d\r\n" % (node.run_id.encode(), node.shard.applied.index))
+    context.session.out.append(b"+FULLRESYNC %s %d\r\n" % (node.run_id.encode(), context.side.shard.applied.index))
     return reply
 
 
@@ -90,7 +90,7 @@ def _leave_out(session: Session, wanted: bytes) -> None:
     traits="after_replies in_place",
 )  # fmt: skip
 def export(context: SessionContext, argv: list[bytes]) -> Any:
-    node, session = context.node.whole, context.session
+    node, session = context.node, context.session
     number = parse.integer_in(argv[2], 1, len(node.sides), f"ERR the shards are 1 to {len(node.sides)}")
     side = node.sides[number - 1]
     node.desk.block(session, Blocked("copy"))
@@ -98,7 +98,7 @@ def export(context: SessionContext, argv: list[bytes]) -> Any:
     return NO_REPLY
 
 
-def _begin(node: Side, session: Session, side: Side, asked_at: int, looks: int) -> None:
+def _begin(node: Node, session: Session, side: Side, asked_at: int, looks: int) -> None:
     """Begin the copy once this node serves the shard, or has a read index from after the moment `asked_at`."""
     if session.closed:
         return

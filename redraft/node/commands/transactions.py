@@ -13,7 +13,7 @@ from redraft.commands.table import command
 from redraft.errors import CommandError
 from redraft.node.clients.session import NO_REPLY
 from redraft.node.commands.debug import sleep_first
-from redraft.node.session_context import SessionContext
+from redraft.node.node import SessionContext
 from redraft.resp.reply import OK
 
 _FLAGS = "noscript loading stale fast allow_busy"
@@ -41,11 +41,11 @@ def exec_(context: SessionContext, argv: list[bytes]) -> Any:
 
     def wake() -> None:
         node.desk.unblock(session, NO_REPLY)
-        session.reply(node.exec.execute(session, node.leadership.permission()))
+        session.reply(context.side.exec.execute(session, context.side.leadership.permission()))
 
     if not (session.multi_failed or session.watch_dirty) and sleep_first(node, session, wake):
         return NO_REPLY
-    return node.exec.execute(session, context.permission)
+    return context.side.exec.execute(session, context.permission)
 
 
 @command(
@@ -71,10 +71,11 @@ def watch(context: SessionContext, argv: list[bytes]) -> Any:
     session = context.session
     if session.multi is not None:
         raise CommandError(errors.WATCH_INSIDE_MULTI)
-    node = context.node
     if not session.watch_dirty:
         for key in argv[1:]:
-            node.watches.watch(session, session.database, key, node.state_ms, node.shard.unapplied())
+            context.side.watches.watch(
+                session, session.database, key, context.side.state_ms, context.side.shard.unapplied()
+            )
     return OK
 
 
@@ -83,5 +84,5 @@ def watch(context: SessionContext, argv: list[bytes]) -> Any:
     summary="Watch no key any more", traits="unwatches for_leader",
 )  # fmt: skip
 def unwatch(context: SessionContext, argv: list[bytes]) -> Any:
-    context.node.watches.unwatch(context.session)
+    context.side.watches.unwatch(context.session)
     return OK

@@ -8,8 +8,8 @@ from redraft.commands import errors, parse
 from redraft.commands.table import command
 from redraft.common.integers import INT64_MAX
 from redraft.errors import CommandError
+from redraft.node.node import SessionContext
 from redraft.node.replica.durability_waits import Wanted
-from redraft.node.session_context import SessionContext
 
 _TIMEOUT_NOT_AN_INTEGER = "ERR timeout is not an integer or out of range"
 _NOT_ALWAYS = "ERR WAITAOF cannot be used when numlocal is set but appendfsync is not always."
@@ -23,11 +23,11 @@ def _timeout_ms(word: bytes) -> int:
 
 
 def _last_write(context: SessionContext) -> int:
-    return context.session.written.get(context.node.shard.group, 0)
+    return context.session.written.get(context.side.shard.group, 0)
 
 
 def _wait(context: SessionContext, wanted: Wanted, timeout_ms: int) -> Any:
-    waits = context.node.durability_waits
+    waits = context.side.durability_waits
     if context.in_transaction:
         return wanted.reply(waits.durable(wanted.write_index))
     return waits.wait(context.session, wanted, timeout_ms)

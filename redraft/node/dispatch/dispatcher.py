@@ -17,46 +17,37 @@ The two paths must answer alike, so they stand in one file, which is longer than
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, Protocol
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, ONLY_ANSWERS
 from redraft.errors import CommandError
+from redraft.node.admission.session_commands import SessionCommands
+from redraft.node.base.events import Event
 from redraft.node.base.read_permit import OutdatedPermissionError, Permission, Right
-from redraft.node.clients.scheduler import PIECE_BYTES, walk_ns
-from redraft.node.clients.session import NO_REPLY, ReplyMode, Session
-from redraft.node.dispatch.resolver import HTTP, Resolved, Where
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.pause import Pause
+from redraft.node.clients.registry import Desk
+from redraft.node.clients.scheduler import PIECE_BYTES, Turns, walk_ns
+from redraft.node.clients.session import ReplyMode, Session
+from redraft.node.dispatch.read_batcher import Crowd
+from redraft.node.dispatch.resolver import HTTP, Resolved, Resolver, Where
+from redraft.node.replica.blocking import Blocking
+from redraft.node.replica.expiry import Reaper
+from redraft.node.replica.memory_quota import Room
+from redraft.node.replica.watches import Watches
 from redraft.node.replica.write_quota import Verdict, WriteQuota
+from redraft.node.scripts.busy_script import Busy
+from redraft.node.scripts.runner import Scripts
+from redraft.node.stats.counters import NodeStatistics
+from redraft.node.stats.recorder import Observer
 from redraft.resp.encoder import encode, encode_all, encode_error, encode_errors
 from redraft.resp.reply import QUEUED
 from redraft.shard.batch import Batch
 from redraft.shard.entry import pack_all
-from redraft.shard.executor import INTERNAL_ERROR, depends_on_machine
-
-if TYPE_CHECKING:
-    from redraft.commands.table import CommandTable
-    from redraft.common.clock import Clock
-    from redraft.common.log_throttle import Often
-    from redraft.config.settings import Settings
-    from redraft.node.clients.incremental import Slices
-    from redraft.node.clients.memory_limits import MemoryLimits
-    from redraft.node.clients.pause import Pause
-    from redraft.node.clients.registry import Desk
-    from redraft.node.clients.scheduler import Turns
-    from redraft.node.dispatch.resolver import Resolver
-    from redraft.node.replica.blocking import Blocking
-    from redraft.node.replica.expiry import Reaper
-    from redraft.node.replica.leadership import Leadership
-    from redraft.node.replica.memory_quota import Room
-    from redraft.node.replica.watches import Watches
-    from redraft.node.scripts.busy_script import Busy
-    from redraft.node.stats.counters import NodeStatistics
-    from redraft.node.stats.recorder import Observer
-    from redraft.shard.shard import Shard
 
 log = logging.getLogger("redraft.node")
 
@@ -81,89 +72,49 @@ def _maybe_packed(commands: list[list[bytes]]) -> bytes | None:
     return pack_all(commands)
 
 
-class Context(Protocol):
-    """What session commands see; it is set before each."""
-
-    session: Session
-    permission: Permission | None
-    in_transaction: bool
-
-
-class Elsewhere(Protocol):
-    """Routes commands while this node may not serve data."""
-
-    def route(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> None: ...
-
-
-class Crowd(Protocol):
-    """Executes reads together that many clients have sent alike."""
-
-    def take(self, session: Session, commands: list[list[bytes]], command: Command) -> None: ...
-
-    def execute(self) -> None: ...
-
-
-class RunsScripts(Protocol):
-    """Runs the scripts that need no leader."""
-
-    def run_without_data(self, command: Command, context: Context, argv: list[bytes]) -> Any: ...
-
-
-class Front(Protocol):
-    """Takes commands of sessions to where they belong: a router, or what stands before several (`switch`)."""
-
-    def route(
-        self, session: Session, commands: list[list[bytes]], packed: bytes | None, permission: Permission | None
-    ) -> None: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    blocking: Blocking
-    busy: Busy
-    clock: Clock
-    desk: Desk
-    front: Front
-    is_stirred: bool
-    leadership: Leadership
-    limits: MemoryLimits
-    observer: Observer
-    often: Often
-    pause: Pause
-    plain: bool
-    quota: WriteQuota
-    reaper: Reaper
-    resolver: Resolver
-    room: Room
-    settings: Settings
-    shard: Shard
-    slices: Slices
-    statistics: NodeStatistics
-    table: CommandTable
-    turns: Turns
-    watches: Watches
-
-    @property
-    def away(self) -> Elsewhere: ...
-
-    @property
-    def crowd(self) -> Crowd: ...
-
-    @property
-    def scripts(self) -> RunsScripts: ...
-
-    def stir(self) -> None: ...
-
-    def unwatch(self, session: Session) -> None: ...
-
-
 class Router:
     """Takes commands from sessions to the shard or to their session handlers."""
 
-    def __init__(self, node: Host, context: Context) -> None:
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        state: ShardState,
+        blocking: Blocking,
+        busy: Busy,
+        crowd: Crowd,
+        desk: Desk,
+        observer: Observer,
+        pause: Pause,
+        quota: WriteQuota,
+        reaper: Reaper,
+        resolver: Resolver,
+        room: Room,
+        scripts: Scripts,
+        session_commands: SessionCommands,
+        statistics: NodeStatistics,
+        turns: Turns,
+        watches: Watches,
+    ) -> None:
         self._node = node
-        self._context = context
+        self._state = state
+        self._shard = state.shard
+        self._blocking = blocking
+        self._busy = busy
+        self._crowd = crowd
+        self._desk = desk
+        self._observer = observer
+        self._pause = pause
+        self._quota = quota
+        self._reaper = reaper
+        self._resolver = resolver
+        self._room = room
+        self._scripts = scripts
+        self._session_commands = session_commands
+        self._statistics = statistics
+        self._turns = turns
+        self._watches = watches
+        self.permit_missing: Event[[Session, list[list[bytes]], bytes | None]] = Event()
+        """Commands arrived that this node may not execute as the leader."""
         """What session commands see."""
 
     def route(
@@ -179,17 +130,17 @@ class Router:
             return
         node = self._node
         if permission is None:
-            node.stir()
-            node.away.route(session, commands, packed)
+            self._state.stir()
+            self.permit_missing.emit(session, commands, packed)
             return
         if permission.as_of < session.arrival:
             raise OutdatedPermissionError(permission, session.arrival)
         if session.plain and node.plain and self._route_run(session, commands, packed, permission):
             return
-        node.stir()
-        shard = node.shard
-        turns = node.turns
-        room = node.room
+        self._state.stir()
+        shard = self._shard
+        turns = self._turns
+        room = self._room
         by_name = node.table.by_name
         position = after_mistake = 0
         for argv in (rest := iter(commands)):
@@ -223,16 +174,16 @@ class Router:
                         batch = shard.batch
                         shard.add_write(session.segment_for(batch), command, argv, session.database)
                         turns.charge(command)
-                        if node.watches.watchers:
-                            node.watches.on_batched(command, argv, session.database, batch)
+                        if self._watches.watchers:
+                            self._watches.on_batched(command, argv, session.database, batch)
                         continue
             is_lone = position != after_mistake and session.plain and node.plain  # mistakes in a row go together
-            if is_lone and (text := node.resolver.maybe_mistake(session, command, argv)) is not None:
-                node.statistics.errors.count(text)
+            if is_lone and (text := self._resolver.maybe_mistake(session, command, argv)) is not None:
+                self._statistics.errors.count(text)
                 session.answer_encoded(encode_error(text))
                 command, after_mistake = None, position + 1
                 continue
-            found = node.resolver.resolve(session, argv, may_serve=True)
+            found = self._resolver.resolve(session, argv, may_serve=True)
             if not self.act(session, found, argv, permission):
                 session.backlog.extend(commands[position - 1 :])
                 return
@@ -256,27 +207,26 @@ class Router:
         """
         if not commands:
             return True
-        node = self._node
-        command = node.table.lookup_run(commands)
+        command = self._node.table.lookup_run(commands)
         if command is None or command.goes_alone:
             return command is not None and command.tried and self._route_scripts(session, command, commands)
         size = len(commands)
-        shard = node.shard
+        shard = self._shard
         if command.kind is READ:
             if session.segments:
                 return False
             if (
-                node.desk.is_crowded
+                self._desk.is_crowded
                 and permission.right is LEADER
-                and (size == 1 or size <= node.turns.next_look(command))
+                and (size == 1 or size <= self._turns.next_look(command))
             ):
-                node.crowd.take(session, commands, command)
+                self._crowd.take(session, commands, command)
                 session.last_command = command
                 return True
             database = session.database
             if shard.present.finds_due(command, commands, database):
                 return False
-            if size == 1 or size <= node.turns.next_look(command):
+            if size == 1 or size <= self._turns.next_look(command):
                 session.out.append(encode_all(shard.read(session, command, commands, database), session.protocol))
             else:
                 self._read_run(session, command, commands)
@@ -287,19 +237,19 @@ class Router:
         ):
             session.out.append(encode_all(shard.read(session, command, commands, session.database), session.protocol))
         else:
-            if node.watches.watchers or (packed is None and (packed := _maybe_packed(commands)) is None):
+            if self._watches.watchers or (packed is None and (packed := _maybe_packed(commands)) is None):
                 return False
-            if not node.is_stirred:
-                node.stir()
-            if command.denies_oom and shard.batch.logged_bytes + len(packed) >= node.room.left_bytes:
+            if not self._state.is_stirred:
+                self._state.stir()
+            if command.denies_oom and shard.batch.logged_bytes + len(packed) >= self._room.left_bytes:
                 return False
             if command.growth is not None:
-                calls = [(command, argv, session.database) for argv in commands[: node.turns.most(command)]]
-                if node.quota.admit(calls, may_wait=True) is not Verdict.LOG:
+                calls = [(command, argv, session.database) for argv in commands[: self._turns.most(command)]]
+                if self._quota.admit(calls, may_wait=True) is not Verdict.LOG:
                     return False
-            if size > 1 and size > (most := node.turns.most(command)):
+            if size > 1 and size > (most := self._turns.most(command)):
                 session.backlog.extend(commands[most:])
-                node.turns.rest(session)
+                self._turns.rest(session)
                 commands = commands[:most]
                 packed = pack_all(commands)
             shard.add_writes(session.segment_for(shard.batch), command, commands, session.database, packed)
@@ -308,38 +258,37 @@ class Router:
 
     def _route_scripts(self, session: Session, command: Command, commands: list[list[bytes]]) -> bool:
         """Take a run of scripts, if nobody watches keys. Returns whether it did."""
-        node = self._node
-        if node.watches.watchers:
+        if self._watches.watchers:
             return False
-        if session.segments and node.shard.scripts_wait_ahead():
+        if session.segments and self._shard.scripts_wait_ahead():
             session.backlog.extend(commands)  # with these behind them, earlier ones could not be taken back (`turns`)
             return True
-        if len(commands) > 1 and len(commands) > (most := node.turns.most(command)):
+        if len(commands) > 1 and len(commands) > (most := self._turns.most(command)):
             session.backlog.extend(commands[most:])
-            node.turns.rest(session)
+            self._turns.rest(session)
             commands = commands[:most]
-        if not node.is_stirred:
-            node.stir()
-        node.shard.add_tried(session.segment_for(node.shard.batch), command, commands, session.database)
+        if not self._state.is_stirred:
+            self._state.stir()
+        self._shard.add_tried(session.segment_for(self._shard.batch), command, commands, session.database)
         session.last_command = command
         return True
 
     def _read_run(self, session: Session, command: Command, commands: list[list[bytes]]) -> None:
         """Execute a run of reads, as far as the session's turn goes."""
-        node, database = self._node, session.database
-        position, look = 0, node.turns.next_look(command)
+        database = session.database
+        position, look = 0, self._turns.next_look(command)
         while position < len(commands):
             if position:
                 if self._close_if_owed_too_much(session):
                     return
-                if node.turns.is_over():
+                if self._turns.is_over():
                     session.backlog.extend(commands[position:])
-                    node.turns.rest(session)
+                    self._turns.rest(session)
                     return
-            run, began_ns = commands[position : position + look], node.clock.monotonic_ns()
-            session.out.append(encode_all(node.shard.read(session, command, run, database), session.protocol))
+            run, began_ns = commands[position : position + look], self._node.clock.monotonic_ns()
+            session.out.append(encode_all(self._shard.read(session, command, run, database), session.protocol))
             position += look
-            look = node.turns.look_after(look, began_ns)
+            look = self._turns.look_after(look, began_ns)
 
     def _close_if_owed_too_much(self, session: Session) -> bool:
         """Close a session whose replies of this tick alone exceed client-output-buffer-limit. Returns whether it did. A
@@ -357,24 +306,6 @@ class Router:
         session.out.clear()
         return True
 
-    def resume(self, session: Session) -> None:
-        """Route a session's backlog again, to whichever shards it concerns: its wait is over."""
-        turns = self._node.turns
-        if session.blocked is not None or session.closed or turns.rests(session):
-            return
-        turns.begin()
-        if session.is_guest and session.out:  # its replies pile up over several ticks, until its request is done
-            self._node.limits.replies.unmetered_bytes = 0
-        session.arrival = max(session.arrival, session.backlog_arrival)
-        if session.backlog:
-            commands = list(session.backlog)
-            session.backlog.clear()
-            self._node.front.route(session, commands, None, self._node.leadership.permission())
-        if session.unread:
-            turns.go_on_reading(session)
-        if session.parser.error is not None:
-            session.refuse_protocol()
-
     # The slow path.
 
     def answer_run(self, session: Session, found: Resolved, commands: list[list[bytes]], start: int) -> int:
@@ -386,13 +317,13 @@ class Router:
         if error is not None and session.reply_mode is ReplyMode.ON:
             following = node.table.lookup_run([commands[start]]) if session.plain and node.plain else None
             if where is Where.MOVED and following is not None and following is command:
-                texts = node.resolver.redirections(session, following, commands[start : start + READS_PER_LOOK])
+                texts = self._resolver.redirections(session, following, commands[start : start + READS_PER_LOOK])
             elif following is not None and not following.denies_oom:
                 return 0  # a lone mistake should not pay for the search
             else:
-                texts = node.resolver.refusals(session, commands, start, READS_PER_LOOK)
+                texts = self._resolver.refusals(session, commands, start, READS_PER_LOOK)
             if count := len(texts):
-                node.statistics.errors.count_all(texts)
+                self._statistics.errors.count_all(texts)
                 session.answer_encoded(encode_errors(texts))
         elif command is not None and ONLY_ANSWERS in command.traits and session.plain and node.plain:
             count = 0
@@ -400,7 +331,7 @@ class Router:
                 argv = commands[position]
                 if node.table.by_name.get(argv[0]) is not command or not command.accepts(len(argv)):
                     break
-                session.answer(self.session_reply(session, command, argv, None))
+                session.answer(self._session_commands.execute(session, command, argv, None))
                 count += 1
         else:
             return 0
@@ -411,44 +342,43 @@ class Router:
     def act(self, session: Session, found: Resolved, argv: list[bytes], permission: Permission | None) -> bool:
         """Carry out the resolver's decision for a command that involves no other node; False if it must wait in the
         backlog."""
-        node = self._node
-        node.busy.caller = session.id
+        self._busy.caller = session.id
         where, command, error = found
         if error is not None:
             if command is None and argv[0].lower() in HTTP:
                 self._refuse_http(session)
                 return True
-            node.statistics.errors.count(error.text)
+            self._statistics.errors.count(error.text)
             session.reply(self.refuse(session, argv, error))
             return True
         if command is None:
             return where is Where.IGNORED  # else it comes later
         if where is Where.PAUSED:
-            node.pause.put_off(session)
+            self._pause.put_off(session)
             return False
         if session.multi is not None and NOT_QUEUED not in command.traits:
             session.queue(command, argv)
             session.reply(QUEUED)
             return True
         if command.kind is Kind.SESSION:
-            session.reply(self.session_reply(session, command, argv, permission))
+            session.reply(self._session_commands.execute(session, command, argv, permission))
         elif where is Where.NO_DATA:
             self.show(session, command, argv)
-            run = partial(node.scripts.run_without_data, command)
-            session.reply(self.session_reply(session, command, argv, None, handler=run))
+            run = partial(self._scripts.run_without_data, command)
+            session.reply(self._session_commands.execute(session, command, argv, None, handler=run))
             return True
         elif permission is None:
             raise AssertionError(f"{command.name} needs data, which this node does not serve")
         elif command.group == "scripting":
-            node.crowd.execute()  # a script may take long
-            node.busy.caller = session.id  # what other clients have sent may have been looked at
+            self._crowd.execute()  # a script may take long
+            self._busy.caller = session.id  # what other clients have sent may have been looked at
             self.show(session, command, argv)  # before what the script calls
             (self._write if command.kind is Kind.DATA_WRITE else self._read)(session, command, argv)
             return True
         elif command.blocks(argv):
-            if command.growth and (error := node.quota.admit_blocking(command, argv, session.database)):
+            if command.growth and (error := self._quota.admit_blocking(command, argv, session.database)):
                 return self.act(session, Resolved(Where.REFUSED, command, error), argv, permission)
-            node.blocking.start(session, command, argv)
+            self._blocking.start(session, command, argv)
         elif command.kind is Kind.DATA_WRITE:
             if not self._write(session, command, argv):
                 return False
@@ -460,8 +390,7 @@ class Router:
     def _refuse_http(self, session: Session) -> None:
         """Disconnect a client that speaks HTTP: most likely a browser that a web page has led here (server.c,
         processCommand)."""
-        node = self._node
-        node.often.warning(
+        self._node.often.warning(
             log, "",
             "Possible SECURITY ATTACK detected. It looks like somebody is sending POST or Host: commands here. This"
             " is likely due to an attacker attempting to use Cross Protocol Scripting to compromise your instance."
@@ -474,10 +403,10 @@ class Router:
         """Show a command to the monitoring sessions, once it was executed or is on its way into the log. (Scripts are
         shown although they have the flag `skip_monitor`: Redis sets it since it shows them earlier than other
         commands.)"""
-        if not self._node.observer.monitors or "admin" in command.flags:
+        if not self._observer.monitors or "admin" in command.flags:
             return
         if "skip_monitor" not in command.flags or command.group == "scripting":
-            self._node.observer.feed_monitors(session, command.shown(argv))
+            self._observer.feed_monitors(session, command.shown(argv))
 
     def refuse(self, session: Session, argv: list[bytes], error: CommandError) -> CommandError:
         """Refuse a command, and return its answer. A refusal in a transaction spoils it; a refused EXEC ends it, and
@@ -489,32 +418,31 @@ class Router:
         if command is None or EXECUTES_QUEUE not in command.traits:
             session.multi_failed = session.multi is not None
             return error
-        self._node.unwatch(session)
+        self._desk.unwatching.emit(session)
         session.end_multi()
         return errors.exec_aborted_by(error)
 
     def _write(self, session: Session, command: Command, argv: list[bytes]) -> bool:
         """Put a write into the open batch. Returns False if it must wait for the session's earlier writes."""
-        node = self._node
-        batch = node.shard.batch
+        batch = self._shard.batch
         verdict = Verdict.LOG
         if command.growth is not None:
-            verdict = node.quota.admit([(command, argv, session.database)], may_wait=bool(session.segments))
+            verdict = self._quota.admit([(command, argv, session.database)], may_wait=bool(session.segments))
         if verdict is Verdict.WAIT:
             return False
         if verdict is Verdict.TRY:
-            node.shard.add_metered(session.taker_of(batch), command, argv, session.database)
+            self._shard.add_metered(session.taker_of(batch), command, argv, session.database)
         elif command.tried:
-            node.shard.add_tried(session.taker_of(batch), command, [argv], session.database)
+            self._shard.add_tried(session.taker_of(batch), command, [argv], session.database)
         else:
-            node.shard.add_write(session.taker_of(batch), command, argv, session.database)
-        node.turns.charge(command, walk_ns(node.shard.keyspace, session, command, argv))
-        if node.watches.watchers:
-            node.watches.on_batched(command, argv, session.database, batch)
+            self._shard.add_write(session.taker_of(batch), command, argv, session.database)
+        self._turns.charge(command, walk_ns(self._shard.keyspace, session, command, argv))
+        if self._watches.watchers:
+            self._watches.on_batched(command, argv, session.database, batch)
         return True
 
     def _read(self, session: Session, command: Command, argv: list[bytes]) -> None:
-        shard = self._node.shard
+        shard = self._shard
         due = shard.present.finds_due(command, [argv], session.database)
         if due or session.segments:
             batch = self.batch_for_reads(session.database, due=due)
@@ -525,43 +453,5 @@ class Router:
     def batch_for_reads(self, database: int, *, due: bool) -> Batch:
         """The batch that reads must join: the last one or, if they name expired keys, one that has no timestamp yet and
         will get one after their deadlines."""
-        shard = self._node.shard
-        return self._node.reaper.reap(database) if due and not shard.batch.writes else shard.last_batch()
-
-    def session_reply(
-        self,
-        session: Session,
-        command: Command,
-        argv: list[bytes],
-        permission: Permission | None,
-        *,
-        in_transaction: bool = False,
-        handler: Callable[[Any, list[bytes]], Any] | None = None,
-    ) -> Any:
-        """Run a session command's handler. Returns its reply, an error included. `in_transaction`: it is a step of an
-        EXEC. `handler` takes the place of the command's own."""
-        node = self._node
-        context = self._context
-        context.session, context.permission, context.in_transaction = session, permission, in_transaction
-        started = node.clock.monotonic_ns()
-        try:
-            reply = (handler or command.handler)(context, argv)  # type: ignore[misc]
-        except CommandError as error:
-            reply = error
-        except Exception as error:
-            if depends_on_machine(error):
-                raise
-            log.exception("the command %s with %d arguments failed", command.name, len(argv) - 1)
-            reply = CommandError(INTERNAL_ERROR)
-        if isinstance(reply, CommandError):
-            command.failed_calls += 1
-            node.statistics.errors.count(reply.text)
-        took = node.clock.monotonic_ns() - started
-        command.calls += 1
-        command.nanoseconds += took
-        command.took[took.bit_length()] += 1
-        if reply is NO_REPLY and session.blocked is not None:
-            node.slices.measure(session, took, partial(node.observer.on_slow, session, command, argv))
-        elif took >= node.observer.slow_ns:
-            node.observer.on_slow(session, command, argv, took)
-        return reply
+        shard = self._shard
+        return self._reaper.reap(database) if due and not shard.batch.writes else shard.last_batch()

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any
 
+from redraft.commands.command import Command
 from redraft.ids import NO_NODE, Term
 from redraft.node.clients.session import NO_REPLY, Session
 from redraft.node.dispatch.transaction_plan import Split
-
-if TYPE_CHECKING:
-    from redraft.commands.command import Command
 
 NOBODY = (NO_NODE, Term(0), 0)
 Share = tuple[Session, list[list[bytes]], bytes]
@@ -74,11 +72,3 @@ class ForwardedRequest:
         """When it is given up if no leader has been found."""
         self.last_word_ns = 0
         """Until when a node that has lost its lead may still answer; 0 while it leads."""
-
-
-class Forwards(Protocol):
-    """Brings requests to the leader."""
-
-    def forward(self, request: ForwardedRequest) -> None: ...
-
-    def send_now(self, request: ForwardedRequest) -> bool: ...

@@ -12,18 +12,16 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import chain
 from operator import attrgetter
-from typing import TYPE_CHECKING, Protocol
 
 from redraft.commands.command import Command
+from redraft.node.base.events import Event
 from redraft.node.base.read_permit import OutdatedPermissionError, Permission
+from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.registry import HELD, Desk
+from redraft.node.clients.scheduler import Turns
 from redraft.node.clients.session import Session
+from redraft.node.replica.leadership import Leadership
 from redraft.resp.encoder import encode_each
-
-if TYPE_CHECKING:
-    from redraft.node.clients.scheduler import Turns
-    from redraft.node.replica.leadership import Leadership
-    from redraft.shard.shard import Shard
 
 Reading = tuple[Session, list[list[bytes]], Command | None]
 """What a session has sent; and the command that all of it calls, where that is known."""
@@ -32,34 +30,22 @@ Kind = tuple[Command, int, int]
 _ARRIVAL = attrgetter("arrival")
 
 
-class Alone(Protocol):
-    """Executes each session's reads separately."""
-
-    def execute_alone(self, reads: list[Reading], permission: Permission | None) -> None: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    desk: Desk
-    leadership: Leadership
-    plain: bool
-    shard: Shard
-    turns: Turns
-
-    @property
-    def reads(self) -> Alone: ...
-
-    def visit(self) -> None: ...
-
-
 class Crowd:
     """The reads of one shard that this node gathers to execute them together."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(
+        self, node: NodeState[ShardState], state: ShardState, desk: Desk, leadership: Leadership, turns: Turns
+    ) -> None:
         self._node = node
+        self._state = state
+        self._shard = state.shard
+        self._desk = desk
+        self._leadership = leadership
+        self._turns = turns
         self.gathered: dict[Kind, list[Reading]] = {}
         """The reads that this node executes as the leader before the tick ends."""
+        self.unbatched: Event[[list[Reading], Permission | None]] = Event()
+        """These reads could not be batched and must be dispatched one by one."""
 
     def take(self, session: Session, commands: list[list[bytes]], command: Command) -> None:
         """This node serves: execute reads before the tick is over, with those of others."""
@@ -68,18 +54,17 @@ class Crowd:
         if (alike := self.gathered.get(kind)) is not None:
             alike.append((session, commands, command))
         else:
-            self._node.visit()
+            self._state.visit()
             self.gathered[kind] = [(session, commands, command)]
 
     def execute(self) -> None:
         """Execute what was taken."""
-        node = self._node
         gathered, self.gathered = self.gathered, {}
-        node.desk.is_crowded = False
-        permission = node.leadership.standing or node.leadership.permission()
+        self._desk.is_crowded = False
+        permission = self._leadership.standing or self._leadership.permission()
         for kind, alike in gathered.items():
-            left = self._execute_kind(kind, alike, permission) if permission is not None and node.plain else alike
-            node.reads.execute_alone(left, permission)
+            left = self._execute_kind(kind, alike, permission) if permission is not None and self._node.plain else alike
+            self.unbatched.emit(left, permission)
 
     def give_up(self) -> list[Reading]:
         """Remove and return the gathered reads, since their slots may have left this shard."""
@@ -92,7 +77,7 @@ class Crowd:
         kinds: dict[Kind, list[Reading]] = {}
         for reading in reads:
             session, commands, command = reading
-            if command is None or (len(commands) > 1 and len(commands) > self._node.turns.next_look(command)):
+            if command is None or (len(commands) > 1 and len(commands) > self._turns.next_look(command)):
                 left.append(reading)
             else:
                 kinds.setdefault((command, session.database, session.protocol), []).append(reading)
@@ -104,7 +89,7 @@ class Crowd:
         """Execute the reads of one kind from many sessions. Returns those that cannot be executed together. Raises
         OutdatedPermissionError."""
         command, database, protocol = kind
-        shard, answer = self._node.shard, self._node.desk.answer
+        shard, answer = self._shard, self._desk.answer
         left = [each for each in alike if not each[0].plain or each[0].segments]
         if left:
             alike = [each for each in alike if each[0].plain and not each[0].segments]

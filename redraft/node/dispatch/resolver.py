@@ -28,67 +28,26 @@ The router has a fast path for the commands of plain sessions at a node that ser
 from __future__ import annotations
 
 import enum
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import AFTER_REPLIES, AWAITS_LEADER, EXECUTES_QUEUE, IN_PLACE, TELLS_OF_DATA
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
+from redraft.node.admission.checks import Admission
+from redraft.node.admission.redirect import Redirect
+from redraft.node.base.slot_map import SlotMap
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.pause import Pause
 from redraft.node.clients.scheduler import LOOK_NS, walk_ns
 from redraft.node.clients.session import Session
 from redraft.node.dispatch.transaction_plan import Queued
+from redraft.node.peers.bootstrap import Founding
+from redraft.node.replica.memory_quota import Room
+from redraft.node.scripts.runner import Scripts
+from redraft.node.transport.outbox import Peers
 from redraft.slots import key_slot, slots_of
-
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.commands.table import CommandTable
-    from redraft.config.settings import Settings
-    from redraft.node.admission.checks import Admission
-    from redraft.node.admission.redirect import Redirect
-    from redraft.node.base.slot_map import SlotMap
-    from redraft.node.clients.pause import Pause
-    from redraft.node.peers.bootstrap import Founding
-    from redraft.node.replica.memory_quota import Room
-    from redraft.node.transport.outbox import Peers
-    from redraft.shard.shard import Shard
-
-
-class HoldsCommands(Protocol):
-    """Holds commands back until there is a leader."""
-
-    @property
-    def is_in_vain(self) -> bool: ...
-
-
-class KnowsScripts(Protocol):
-    """Knows the flags of scripts."""
-
-    def allows_stale(self, command: Command, argv: list[bytes]) -> bool: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    admission: Admission
-    config: ConfigGroup
-    founding: Founding
-    loading: bool
-    pause: Pause
-    peers: Peers
-    redirect: Redirect
-    room: Room
-    settings: Settings
-    shard: Shard
-    slot_map: SlotMap
-    steady_ms: int
-    table: CommandTable
-
-    @property
-    def forwarding(self) -> HoldsCommands: ...
-
-    @property
-    def scripts(self) -> KnowsScripts: ...
 
 
 class Where(enum.Enum):
@@ -127,30 +86,52 @@ HTTP = (b"post", b"host:")
 class Resolver:
     """Finds out where commands are executed that come to one node."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        state: ShardState,
+        admission: Admission,
+        founding: Founding,
+        pause: Pause,
+        peers: Peers,
+        redirect: Redirect,
+        room: Room,
+        scripts: Scripts,
+        slot_map: SlotMap,
+    ) -> None:
         self._node = node
+        self._state = state
+        self._shard = state.shard
+        self._admission = admission
+        self._founding = founding
+        self._pause = pause
+        self._peers = peers
+        self._redirect = redirect
+        self._room = room
+        self._scripts = scripts
+        self._slot_map = slot_map
 
     def resolve(self, session: Session, argv: list[bytes], *, may_serve: bool) -> Resolved:
         """What becomes of a command of a session. `may_serve`: this node has a permission to serve data."""
         node = self._node
         if session.close_after_reply or session.closed:
             return IGNORED
-        if session.segments and node.room.may_be_full():
+        if session.segments and self._room.may_be_full():
             return LATER
         try:
             # What another node has let pass need not pass here: names and levels are looked at where the client is.
             command = node.table.lookup_forwarded(argv) if session.is_guest else node.table.lookup(argv)
             session.last_command = command
-            node.admission.admit(session, command, argv)
+            self._admission.admit(session, command, argv)
         except CommandError as error:
             return Resolved(Where.REFUSED, None, error.with_traceback(None))  # whose frames would hold it in a cycle
         if command.handler is None:  # a container named without a sub-command
             return Resolved(Where.REFUSED, command, errors.wrong_arity(command.name))
-        if node.pause.puts_off(command, session):
+        if self._pause.puts_off(command, session):
             return Resolved(Where.PAUSED, command)
         if session.segments and _follows_replies(session, command, argv):
             return LATER
-        if session.segments and walk_ns(node.shard.keyspace, session, command, argv) >= LOOK_NS:
+        if session.segments and walk_ns(self._shard.keyspace, session, command, argv) >= LOOK_NS:
             return LATER
         if may_serve or node.loading:
             return Resolved(Where.HERE, command)
@@ -194,7 +175,7 @@ class Resolver:
                     break
                 if command not in not_admitted:
                     try:
-                        self._node.admission.admit(session, command, argv)
+                        self._admission.admit(session, command, argv)
                         break
                     except CommandError as error:
                         not_admitted[command] = error.text
@@ -204,15 +185,14 @@ class Resolver:
 
     def redirections(self, session: Session, command: Command, argvs: list[list[bytes]]) -> list[str]:
         """The errors of calls that follow one of `command` that was answered MOVED, as long as they call it too."""
-        node = self._node
         if command.find_keys is not None or self._accepts_stale(session):
             return []
-        by_name, keys = node.table.by_name, []
+        by_name, keys = self._node.table.by_name, []
         for argv in argvs:
             if by_name.get(argv[0]) is not command or not command.accepts(len(argv)):
                 break
             keys.append(argv[command.first_key])
-        return node.redirect.error_texts(slots_of(keys))
+        return self._redirect.error_texts(slots_of(keys))
 
     def is_unknown(self, name: bytes) -> bool:
         """Whether a name is that of no command, for clients and guests alike, and needs no more than an error."""
@@ -221,8 +201,7 @@ class Resolver:
 
     def _without_permission(self, session: Session, command: Command, argv: list[bytes]) -> Resolved:
         """As `resolve`, at a node that may not serve data: it does not lead, or is not sure that it does."""
-        node = self._node
-        if AWAITS_LEADER in command.traits and session.multi is None and node.redirect.leader() == NO_NODE:
+        if AWAITS_LEADER in command.traits and session.multi is None and self._redirect.leader() == NO_NODE:
             return Resolved(Where.LEADER, command)
         if not command.needs_leader:
             is_behind = TELLS_OF_DATA in command.traits and session.multi is None and self._lacks_writes_of(session)
@@ -231,16 +210,16 @@ class Resolver:
             return Resolved(Where.MOVED, command, error)
         if session.multi is not None:
             return Resolved(Where.HERE, command)
-        if command.kind is Kind.DATA_READ and not session.segments and node.shard.is_held:
+        if command.kind is Kind.DATA_READ and not session.segments and self._shard.is_held:
             if self._may_read_own_data(session, command, argv):
                 return Resolved(Where.OWN_DATA, command)
-            if node.peers.linked(node.shard.raft.leader_id):
+            if self._peers.linked(self._shard.raft.leader_id):
                 return Resolved(Where.INDEX, command)
         return Resolved(Where.NO_DATA if self.runs_without_data(command, argv) else Where.LEADER, command)
 
     def runs_without_data(self, command: Command, argv: list[bytes]) -> bool:
         """Whether a command is a script that runs here while others are refused for want of a leader."""
-        return self._node.forwarding.is_in_vain and self._node.scripts.allows_stale(command, argv)
+        return self._state.is_leaderless and self._scripts.allows_stale(command, argv)
 
     def resolve_queue(self, session: Session, queued: Queued, *, may_serve: bool) -> Resolved:
         """Like `resolve`, for a whole transaction at its EXEC."""
@@ -259,13 +238,13 @@ class Resolver:
 
     def _lacks_writes_of(self, session: Session) -> bool:
         """Whether this node has yet to apply a write that it has acknowledged to a session."""
-        shard = self._node.shard
+        shard = self._shard
         return session.written.get(shard.group, 0) > shard.applied.index
 
     def maybe_moved(self, session: Session, command: Command, argv: list[bytes]) -> CommandError | None:
         """The answer to a command that its client is to send to another node; None if this one shall look after it, as
         it does for nodes that pass commands on."""
-        redirect = self._node.redirect
+        redirect = self._redirect
         is_clients_own = session.whole is None and not session.is_guest
         if not (redirect.applies_to(session) and is_clients_own) or self._may_read_own_data(session, command, argv):
             return None
@@ -280,19 +259,18 @@ class Resolver:
     def _may_read_own_data(self, session: Session, command: Command, argv: list[bytes]) -> bool:
         """Whether a command is a read that accepts stale data. A node that is still founding the cluster serves none,
         since it may have lost its data."""
-        node = self._node
-        if not self._accepts_stale(session) or node.founding.under_way or not node.shard.is_held:
+        if not self._accepts_stale(session) or self._founding.under_way or not self._shard.is_held:
             return False
         return command.kind is Kind.DATA_READ and not command.blocks(argv) and self._has_slots(command, argv)
 
     def _has_slots(self, command: Command, argv: list[bytes]) -> bool:
         """Whether this node has heard by the shard's log that the slots of a command are the shard's. Before that it
         has a part of their keys, or none."""
-        table, shard = self._node.config.table, self._node.shard
+        table, shard = self._node.config.table, self._shard
         ownership = shard.keyspace.ownership
         if not table.moves and table.epoch_of(shard.group) <= (1 if ownership is None else ownership.epoch):
             return True
-        slots = self._node.slot_map.slots_by_log(shard)
+        slots = self._slot_map.slots_by_log(shard)
         try:
             return all(key_slot(argv[position]) in slots for position in command.key_positions(argv))
         except CommandError:

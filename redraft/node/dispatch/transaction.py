@@ -8,121 +8,107 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import IN_PLACE
-from redraft.config.settings import Settings
 from redraft.errors import CommandError
 from redraft.keyspace.waiters import Place
+from redraft.node.admission.session_commands import SessionCommands
+from redraft.node.base.events import Event
 from redraft.node.base.read_permit import OutdatedPermissionError, Permission
+from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.pubsub import Channels, kind_of
+from redraft.node.clients.registry import Desk
 from redraft.node.clients.session import NO_REPLY, Session
-from redraft.node.dispatch.forward_request import ForwardedRequest, Forwards
+from redraft.node.dispatch.dispatcher import Router
+from redraft.node.dispatch.forward_request import ForwardedRequest
 from redraft.node.dispatch.resolver import Resolver, Where
 from redraft.node.dispatch.transaction_plan import Queued, Split
 from redraft.node.replica.watches import Watches
 from redraft.node.replica.write_quota import Verdict, WriteQuota
 from redraft.node.stats.recorder import Observer
 from redraft.resp.reply import NIL_ARRAY
-from redraft.shard.batch import NEVER_MS, Batch, Transaction, TransactionStep
-from redraft.shard.shard import Shard
+from redraft.shard.batch import NEVER_MS, Transaction, TransactionStep
 from redraft.slots import key_slot
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    channels: Channels
-    observer: Observer
-    quota: WriteQuota
-    settings: Settings
-    shard: Shard
-    watches: Watches
-    resolver: Resolver
-    state_ms: int
-
-    @property
-    def forwarding(self) -> Forwards: ...
-
-    def unwatch(self, session: Session) -> None: ...
-
-    def databases(self) -> int: ...
-
-
-class Steps(Protocol):
-    """What this module needs from the router, for single commands."""
-
-    def session_reply(
-        self,
-        session: Session,
-        command: Command,
-        argv: list[bytes],
-        permission: Permission | None,
-        *,
-        in_transaction: bool = False,
-    ) -> Any: ...
-
-    def show(self, session: Session, command: Command, argv: list[bytes]) -> None: ...
-
-    def batch_for_reads(self, database: int, *, due: bool) -> Batch: ...
 
 
 class Exec:
     """The transactions of one node's sessions."""
 
-    def __init__(self, host: Host, router: Steps) -> None:
-        self._host = host
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        state: ShardState,
+        channels: Channels,
+        desk: Desk,
+        needs_leader: Event[[ForwardedRequest]],
+        observer: Observer,
+        quota: WriteQuota,
+        resolver: Resolver,
+        router: Router,
+        session_commands: SessionCommands,
+        watches: Watches,
+    ) -> None:
+        self._node = node
+        self._state = state
+        self._shard = state.shard
+        self._channels = channels
+        self._desk = desk
+        self._needs_leader = needs_leader
+        self._observer = observer
+        self._quota = quota
+        self._resolver = resolver
         self._router = router
+        self._session_commands = session_commands
+        self._watches = watches
 
     def execute(self, session: Session, permission: Permission | None) -> Any:
         """EXEC: make a transaction of what the session queued. Returns its reply, or NO_REPLY when a batch will bring
         it. Raises OutdatedPermissionError."""
         if permission is not None and permission.as_of < session.arrival:
             raise OutdatedPermissionError(permission, session.arrival)
-        host = self._host
         queued = session.multi
         if queued is None:
             return CommandError(errors.EXEC_WITHOUT_MULTI)
         failed = session.multi_failed
-        spoiled = host.watches.spoiled(session, host.state_ms)
-        if session.watched and host.shard.scripts_wait_ahead():
+        spoiled = self._watches.spoiled(session, self._state.state_ms)
+        if session.watched and self._shard.scripts_wait_ahead():
             spoiled = True  # nobody knows yet what they will change
-        if session.watched and not host.shard.takes({key_slot(key) for _, key in session.watched}):
+        if session.watched and not self._shard.takes({key_slot(key) for _, key in session.watched}):
             spoiled = True  # they may be changed elsewhere
         session.end_multi()
         if failed or spoiled:
-            host.unwatch(session)
+            self._desk.unwatching.emit(session)
             return CommandError(errors.EXEC_ABORT) if failed else NIL_ARRAY
-        where, _, moved = host.resolver.resolve_queue(session, queued, may_serve=permission is not None)
+        where, _, moved = self._resolver.resolve_queue(session, queued, may_serve=permission is not None)
         if where is Where.LEADER:
             self._pass_on(session, queued)
             return NO_REPLY
-        watched, until_ms = sorted(session.watched), host.watches.until_ms(session, host.state_ms)
-        host.watches.unwatch(session)
+        watched, until_ms = sorted(session.watched), self._watches.until_ms(session, self._state.state_ms)
+        self._watches.unwatch(session)
         if moved is not None:
             return moved
         if where is Where.OWN_DATA:
-            with host.shard.present.as_of(host.state_ms):
+            with self._shard.present.as_of(self._state.state_ms):
                 return self._execute_here(session, queued)
-        if watched and host.shard.batch.tried and any(_comes_first(command) for command, _ in queued):
+        if watched and self._shard.batch.tried and any(_comes_first(command) for command, _ in queued):
             return NIL_ARRAY  # these would be executed whatever becomes of the others
         return self._execute_here(session, queued, watched, until_ms)
 
     def _pass_on(self, session: Session, queued: Queued) -> None:
         """Have the leader execute the commands of a transaction that need data."""
-        host = self._host
         for command, argv in queued:
             self._router.show(session, command, argv)
-        split = Split(queued, session.database, host.databases(), session.protocol, host.settings)
+        split = Split(queued, session.database, self._state.databases(), session.protocol, self._node.settings)
         request = ForwardedRequest(session, split.commands)
         request.split, request.watches = split, session.watches_remotely
         request.writes = any(command.kind is Kind.DATA_WRITE for command, _ in queued)
         if session.watches_remotely:
-            host.watches.unwatch(session)
+            self._watches.unwatch(session)
         # What it watches at this node is looked at again if this node leads by then.
-        host.forwarding.forward(request)
+        self._needs_leader.emit(request)
 
     def own_replies(self, session: Session, split: Split) -> list[Any]:
         """The leader has executed its share of a transaction. Execute what concerns the session and this node, and
@@ -130,17 +116,17 @@ class Exec:
         replies: list[Any] = []
         for position, (command, argv) in enumerate(split.queued):
             if command.needs_leader:
-                self._host.observer.elsewhere.on_turn(session, command, argv)
+                self._observer.elsewhere.on_turn(session, command, argv)
             elif position in split.sent_along:
-                replies.append(self._host.channels.audience(kind_of(command), argv[1]))
+                replies.append(self._channels.audience(kind_of(command), argv[1]))
             else:
                 replies.append(self._step_reply(session, command, argv))
         return replies
 
     def _step_reply(self, session: Session, command: Command, argv: list[bytes]) -> Any:
         """Run a session command that is a step of a transaction. Returns its reply."""
-        reply = self._router.session_reply(session, command, argv, None, in_transaction=True)
-        return None if reply is NO_REPLY else self._host.shard.executor.limited(command, session, reply)
+        reply = self._session_commands.execute(session, command, argv, None, in_transaction=True)
+        return None if reply is NO_REPLY else self._shard.executor.limited(command, session, reply)
 
     def _execute_here(
         self,
@@ -149,7 +135,6 @@ class Exec:
         watched: Sequence[Place] = (),
         until_ms: int = NEVER_MS,
     ) -> Any:
-        host = self._host
         steps: list[TransactionStep] = []
         for command, argv in queued:
             if command.kind is not Kind.SESSION:
@@ -164,17 +149,17 @@ class Exec:
         is_metered = False
         if any(command.growth for command, _ in queued):
             calls = [(step.command, step.argv, step.database) for step in steps if step.command is not None]
-            is_metered = host.quota.admit(calls, may_wait=False) is Verdict.TRY
+            is_metered = self._quota.admit(calls, may_wait=False) is Verdict.TRY
         transaction = Transaction(steps, watched, until_ms, is_metered)
-        shard = host.shard
+        shard = self._shard
         if (watched and shard.batch.tried) or any(
             step.command is not None and step.command.kind is Kind.DATA_WRITE for step in steps
         ):
             batch = shard.batch
             shard.add_transaction(session.taker_of(batch), transaction, [b"EXEC"], session.database)
             for step in steps:
-                if host.watches.watchers and step.command is not None and step.command.kind is Kind.DATA_WRITE:
-                    host.watches.on_batched(step.command, step.argv, step.database, batch)
+                if self._watches.watchers and step.command is not None and step.command.kind is Kind.DATA_WRITE:
+                    self._watches.on_batched(step.command, step.argv, step.database, batch)
             return NO_REPLY
         due = any(s.command is not None and shard.present.finds_due(s.command, [s.argv], s.database) for s in steps)
         if due or session.segments:

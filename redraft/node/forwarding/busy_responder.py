@@ -23,8 +23,8 @@ from redraft.commands.traits import UNWATCHES
 from redraft.errors import CommandError
 from redraft.ids import FIRST_SHARD_GROUP, NodeId
 from redraft.node.clients.registry import Desk
-from redraft.node.forwarding.request_handler import NO_LIMITS
 from redraft.node.peers.inbound import IncomingLink
+from redraft.node.replica.proxy_sessions import NO_LIMITS
 from redraft.node.scripts.busy_script import Busy, is_kill, names_function
 from redraft.node.transport.clock_messages import ClockWord
 from redraft.node.transport.outbox import Answer, Frame, Peers, ReadIndex, Request

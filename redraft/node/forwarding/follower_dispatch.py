@@ -8,53 +8,21 @@ block goes alone; a blocking read (XREAD) blocks at this node, so a change of le
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
-
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import UNWATCHES, WATCHES
-from redraft.node.clients.scheduler import LOOK_NS, walk_ns
+from redraft.node.admission.redirect import Redirect
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.scheduler import LOOK_NS, Turns, walk_ns
 from redraft.node.clients.session import ReplyMode, Session
 from redraft.node.dispatch.dispatcher import Router, skip
 from redraft.node.dispatch.forward_request import ForwardedRequest
-from redraft.node.dispatch.resolver import Where
-from redraft.node.forwarding.forwarder import may_wait
-from redraft.node.forwarding.write_batcher import MOST_SHARE_BYTES
-
-if TYPE_CHECKING:
-    from redraft.commands.table import CommandTable
-    from redraft.config.settings import Settings
-    from redraft.node.admission.redirect import Redirect
-    from redraft.node.clients.scheduler import Turns
-    from redraft.node.dispatch.resolver import Resolver
-    from redraft.node.forwarding.error_filter import Sieve
-    from redraft.node.forwarding.forwarder import Forwarding
-    from redraft.node.forwarding.read_index import Reads
-    from redraft.node.forwarding.write_batcher import Bundles
-    from redraft.node.replica.watches import Watches
-    from redraft.node.scripts.script_cache import SeenScripts
-    from redraft.node.transport.outbox import Peers
-    from redraft.shard.shard import Shard
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    bundles: Bundles
-    forwarding: Forwarding
-    peers: Peers
-    plain: bool
-    reads: Reads
-    redirect: Redirect
-    resolver: Resolver
-    router: Router
-    seen_scripts: SeenScripts
-    settings: Settings
-    shard: Shard
-    sieve: Sieve
-    table: CommandTable
-    turns: Turns
-    watches: Watches
-
+from redraft.node.dispatch.resolver import Resolver, Where
+from redraft.node.forwarding.forwarder import Forwarding, may_wait
+from redraft.node.forwarding.read_index import Reads
+from redraft.node.forwarding.write_batcher import MOST_SHARE_BYTES, Bundles
+from redraft.node.replica.watches import Watches
+from redraft.node.scripts.script_cache import SeenScripts
+from redraft.node.transport.outbox import Peers
 
 JOINS = {
     Where.BEHIND: (),
@@ -70,18 +38,40 @@ _MAY_WAIT = (Where.INDEX, Where.LEADER)
 class Away:
     """Routes the commands of clients at a node that may not serve data."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        state: ShardState,
+        bundles: Bundles,
+        forwarding: Forwarding,
+        peers: Peers,
+        reads: Reads,
+        redirect: Redirect,
+        resolver: Resolver,
+        router: Router,
+        seen_scripts: SeenScripts,
+        turns: Turns,
+        watches: Watches,
+    ) -> None:
         self._node = node
+        self._shard = state.shard
+        self._bundles = bundles
+        self._forwarding = forwarding
+        self._peers = peers
+        self._reads = reads
+        self._redirect = redirect
+        self._resolver = resolver
+        self._router = router
+        self._seen_scripts = seen_scripts
+        self._turns = turns
+        self._watches = watches
 
     def route(self, session: Session, commands: list[list[bytes]], packed: bytes | None) -> None:
         """Look at commands that the session sent, in order; what cannot be looked at yet goes to its backlog. For
         `packed` see `Router.route`."""
-        node = self._node
-        if session.plain and node.plain and self._route_run(session, commands, packed):
+        if session.plain and self._node.plain and self._route_run(session, commands, packed):
             return
-        if len(commands) > 2 and node.sieve.takes(session, commands, 0):
-            return
-        turns = node.turns
+        turns = self._turns
         where, gathered = Where.HERE, ForwardedRequest(session, [])
         for position, argv in (rest := enumerate(commands)):
             if position and turns.is_over():
@@ -89,7 +79,7 @@ class Away:
                 session.backlog.extend(commands[position:])
                 turns.rest(session)
                 return
-            found = node.resolver.resolve(session, argv, may_serve=False)
+            found = self._resolver.resolve(session, argv, may_serve=False)
             command = found.command
             may_block = command is not None and found.where in _MAY_WAIT and may_wait(command, argv)
             if gathered.commands and (may_block or found.where not in JOINS[where]):
@@ -101,20 +91,18 @@ class Away:
                 if session.close_after_reply:
                     return
             if command is None or found.where not in JOINS:
-                if position and found.error is not None and node.sieve.takes(session, commands, position):
-                    return
-                if not node.router.act(session, found, argv, None):
+                if not self._router.act(session, found, argv, None):
                     session.backlog.extend(commands[position:])
                     return
                 if position + 1 < len(commands) and not session.is_blocked():
-                    skip(rest, node.router.answer_run(session, found, commands, position + 1))
+                    skip(rest, self._router.answer_run(session, found, commands, position + 1))
             else:
                 if not gathered.commands or found.where is Where.LEADER:
                     where = found.where
                 self._join(gathered, command, argv)
                 gathered.may_wait = may_block
-                gathered.waits_here = may_block and command.kind is Kind.DATA_READ and node.shard.is_held
-                is_long = walk_ns(node.shard.keyspace, session, command, argv) >= LOOK_NS
+                gathered.waits_here = may_block and command.kind is Kind.DATA_READ and self._shard.is_held
+                is_long = walk_ns(self._shard.keyspace, session, command, argv) >= LOOK_NS
                 if may_block or is_long or session.reply_mode is not ReplyMode.ON:
                     self._send(where, gathered)
                     gathered = ForwardedRequest(session, [])
@@ -129,19 +117,19 @@ class Away:
         command = node.table.lookup_run(commands) if commands else None
         if command is None or command.goes_alone:
             return False
-        if node.shard.raft.leader is not None or node.redirect.applies_to(session):
+        if self._shard.raft.leader is not None or self._redirect.applies_to(session):
             return False
         if command.kind is Kind.DATA_READ:
             if session.reads_stale or session.segments or node.settings.read_consistency == "stale":
                 return False
-            if not node.shard.is_held:
+            if not self._shard.is_held:
                 self._forward_run(session, command, commands, packed)
-            elif node.peers.linked(node.shard.raft.leader_id):
-                node.reads.take(session, commands, command)
+            elif self._peers.linked(self._shard.raft.leader_id):
+                self._reads.take(session, commands, command)
             else:
                 return False
         elif packed is not None and len(packed) <= MOST_SHARE_BYTES and command.goes_with_others(commands[0]):
-            node.bundles.take(session, command, commands, packed)
+            self._bundles.take(session, command, commands, packed)
         else:
             self._forward_run(session, command, commands, packed)
         session.last_command = command
@@ -153,28 +141,27 @@ class Away:
         request = ForwardedRequest(session, commands)
         request.writes, request.packed = command.kind is Kind.DATA_WRITE, packed
         request.command, request.calls = command, len(commands)
-        self._node.forwarding.forward(request)
+        self._forwarding.forward(request)
 
     def _join(self, gathered: ForwardedRequest, command: Command, argv: list[bytes]) -> None:
         if command.group == "scripting":
-            argv = self._node.seen_scripts.passed_on(self._node.shard, command, argv)
+            argv = self._seen_scripts.passed_on(self._shard, command, argv)
         gathered.commands.append(argv)
         gathered.writes = gathered.writes or command.kind is Kind.DATA_WRITE
         if UNWATCHES in command.traits:
-            self._node.watches.unwatch(gathered.session)
+            self._watches.unwatch(gathered.session)
             gathered.begins_watch = False
         elif WATCHES in command.traits:
             gathered.begins_watch = True
 
     def _send(self, where: Where, gathered: ForwardedRequest) -> None:
-        node = self._node
         if not gathered.commands:
             return
         if where in (Where.OWN_DATA, Where.BEHIND):
-            node.reads.read_now(gathered.session, gathered.commands)
+            self._reads.read_now(gathered.session, gathered.commands)
         elif where is Where.INDEX:
-            node.reads.take(gathered.session, gathered.commands)
+            self._reads.take(gathered.session, gathered.commands)
         else:
             for argv in gathered.commands:
-                node.router.show(gathered.session, node.table.lookup_forwarded(argv), argv)
-            node.forwarding.forward(gathered)
+                self._router.show(gathered.session, self._node.table.lookup_forwarded(argv), argv)
+            self._forwarding.forward(gathered)

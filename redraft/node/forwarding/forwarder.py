@@ -31,7 +31,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any
 
 from redraft.commands import errors
 from redraft.commands.blocking_pops import asked_again
@@ -39,46 +39,37 @@ from redraft.commands.command import Command
 from redraft.commands.traits import ALONE, MAY_WAIT, URGENT
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId, Term
+from redraft.node.admission.redirect import Redirect
 from redraft.node.base.read_permit import Permission
+from redraft.node.base.slot_map import SlotMap
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.pause import Pause
+from redraft.node.clients.registry import Desk
+from redraft.node.clients.scheduler import Turns
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.clients.unknown_outcome import NO_LEADER
-from redraft.node.dispatch.forward_request import NOBODY, ForwardedRequest, Share
+from redraft.node.dispatch.dispatcher import Router
+from redraft.node.dispatch.forward_request import NOBODY, ForwardedRequest
+from redraft.node.dispatch.resolver import Resolver
+from redraft.node.dispatch.transaction import Exec
 from redraft.node.dispatch.transaction_plan import AGAIN, Split
-from redraft.node.replica.blocking import FOLLOW_MS, TOKEN_BITS, BlockedCall
+from redraft.node.forwarding.read_index import Reads
+from redraft.node.forwarding.write_batcher import Bundles
+from redraft.node.replica.blocking import FOLLOW_MS, TOKEN_BITS, BlockedCall, Blocking
+from redraft.node.replica.leadership import Leadership
+from redraft.node.replica.memory_quota import Room
+from redraft.node.replica.watches import Watches
 from redraft.node.scripts.busy_script import is_kill
+from redraft.node.stats.recorder import Observer
 from redraft.node.transport.framing import FrameError
-from redraft.node.transport.outbox import Answer, Interrupt, Request
+from redraft.node.transport.liveness import Liveness
+from redraft.node.transport.outbox import Answer, Interrupt, Peers, Request
 from redraft.raft.ready import ReadState
 from redraft.resp.encoder import encode
 from redraft.resp.parser import pack_large
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard.entry import pack_all
 from redraft.shard.shard import UNKNOWN_OUTCOME
-
-if TYPE_CHECKING:
-    from random import Random
-
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.commands.table import CommandTable
-    from redraft.common.clock import Clock
-    from redraft.node.admission.redirect import Redirect
-    from redraft.node.base.slot_map import SlotMap
-    from redraft.node.clients.pause import Pause
-    from redraft.node.clients.registry import Desk
-    from redraft.node.clients.scheduler import Turns
-    from redraft.node.dispatch.dispatcher import Router
-    from redraft.node.dispatch.resolver import Resolver
-    from redraft.node.dispatch.transaction import Exec
-    from redraft.node.forwarding.read_index import Reads
-    from redraft.node.forwarding.write_batcher import Bundles
-    from redraft.node.replica.blocking import Blocking
-    from redraft.node.replica.leadership import Leadership
-    from redraft.node.replica.memory_quota import Room
-    from redraft.node.replica.watches import Watches
-    from redraft.node.stats.recorder import Observer
-    from redraft.node.transport.liveness import Liveness
-    from redraft.node.transport.outbox import Peers
-    from redraft.shard.shard import Shard
 
 HOLD_MS = 5000
 """How long a client waits for a leader."""
@@ -87,51 +78,55 @@ LAST_WORD_MS = 500
 _NO_ARRAY = (encode(NIL_ARRAY, 2), encode(NIL_ARRAY, 3))
 
 
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    blocking: Blocking
-    bundles: Bundles
-    clock: Clock
-    config: ConfigGroup
-    desk: Desk
-    exec: Exec
-    leadership: Leadership
-    liveness: Liveness
-    observer: Observer
-    pause: Pause
-    peers: Peers
-    random: Random
-    reads: Reads
-    redirect: Redirect
-    resolver: Resolver
-    rests: bool
-    room: Room
-    place: int
-    router: Router
-    shard: Shard
-    slot_map: SlotMap
-    table: CommandTable
-    turns: Turns
-    watches: Watches
-
-    @property
-    def id(self) -> NodeId: ...
-
-    def stir(self) -> None: ...
-
-
 class Forwarding:
     """The requests of one node's sessions to the leader of one shard."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        state: ShardState,
+        blocking: Blocking,
+        bundles: Bundles,
+        desk: Desk,
+        exec: Exec,
+        leadership: Leadership,
+        liveness: Liveness,
+        observer: Observer,
+        pause: Pause,
+        peers: Peers,
+        reads: Reads,
+        redirect: Redirect,
+        resolver: Resolver,
+        room: Room,
+        router: Router,
+        slot_map: SlotMap,
+        turns: Turns,
+        watches: Watches,
+    ) -> None:
         self._node = node
+        self._state = state
+        self._shard = state.shard
+        self._blocking = blocking
+        self._bundles = bundles
+        self._desk = desk
+        self._exec = exec
+        self._leadership = leadership
+        self._liveness = liveness
+        self._observer = observer
+        self._pause = pause
+        self._peers = peers
+        self._reads = reads
+        self._redirect = redirect
+        self._resolver = resolver
+        self._room = room
+        self._router = router
+        self._slot_map = slot_map
+        self._turns = turns
+        self._watches = watches
         self._requests: dict[int, ForwardedRequest] = {}
         """All requests that are not answered, by the session's id."""
         self.held: dict[int, ForwardedRequest] = {}
         """Those of them that were not sent yet, since no leader is known."""
-        self.is_in_vain = False
-        """Whether a request was given up since somebody was last known to lead."""
         self._next_number = 1
         self._unapplied_indexes: deque[ReadState] = deque()
         """Read indexes that came back, of entries that are not applied here yet."""
@@ -160,49 +155,49 @@ class Forwarding:
         if request.may_wait:
             blocked.on_timeout = lambda: self._interrupt(request, by_error=False)
             blocked.on_error = lambda: self._interrupt(request, by_error=True)
-        self._node.desk.block(session, blocked)
+        self._desk.block(session, blocked)
         self._hold(request)
 
     def send_now(self, request: ForwardedRequest) -> bool:
         """Send a request to the leader, if that is another node and there are links both ways. Returns whether it
         was sent."""
-        node = self._node
-        raft = node.shard.raft
+        raft = self._shard.raft
         if not self._is_reached(raft.leader_id):
             return False
         self._requests[request.session.id] = request
-        self._send(request, raft.leader_id, raft.term, node.slot_map.epoch_of(node.shard.group))
+        self._send(request, raft.leader_id, raft.term, self._slot_map.epoch_of(self._shard.group))
         return True
 
     def _name_wait(self, request: ForwardedRequest) -> None:
         """Draw the name by which the log tells what becomes of a request's wait."""
         request.token = self._node.random.getrandbits(TOKEN_BITS) | 1
-        self._node.blocking.expect_elsewhere(request.token)
+        self._blocking.expect_elsewhere(request.token)
 
     def _hold(self, request: ForwardedRequest) -> None:
         request.to = NO_NODE
         request.round = request.last_word_ns = 0
         self.held[request.session.id] = request
-        if self._node.rests:  # it may have begun to while the request was under way
-            self._node.stir()
+        if self._state.rests:  # it may have begun to while the request was under way
+            self._state.stir()
 
     def tick(self) -> None:
         """A Raft tick: what was held back for too long is given up, and so is what is not answered after all."""
-        node = self._node
-        now_ns = node.clock.monotonic_ns()
-        if node.peers.busy:
+        now_ns = self._node.clock.monotonic_ns()
+        if self._peers.busy:
             for request in list(self.held.values()):
                 if not request.is_internal and self.held.get(request.session.id) is request:
                     self.answer_if_blocked(request)
-        is_led = node.shard.raft.leader is not None or self._is_reached(node.shard.raft.leader_id)
-        self.is_in_vain = self.is_in_vain and not is_led
-        if node.shard.raft.leader is None and not node.liveness.excuses(node.shard.raft.leader_id):
-            for request in [each for each in self.held.values() if self.is_in_vain or each.deadline_ns <= now_ns]:
-                self.is_in_vain = not is_led
+        is_led = self._shard.raft.leader is not None or self._is_reached(self._shard.raft.leader_id)
+        self._state.is_leaderless = self._state.is_leaderless and not is_led
+        if self._shard.raft.leader is None and not self._liveness.excuses(self._shard.raft.leader_id):
+            for request in [
+                each for each in self.held.values() if self._state.is_leaderless or each.deadline_ns <= now_ns
+            ]:
+                self._state.is_leaderless = not is_led
                 self._refuse(request)
         for request in self.held.values():
             request.refused_by = NOBODY  # it may have been refused since slots were about to leave, and have not left
-        leads = (node.shard.raft.leader_id, node.shard.raft.term)
+        leads = (self._shard.raft.leader_id, self._shard.raft.term)
         for request in [each for each in self._requests.values() if 0 < each.last_word_ns <= now_ns]:
             if (request.to, request.term) == leads:
                 request.last_word_ns = 0  # this node did not know for a moment who leads, as when it lets the shard go
@@ -219,18 +214,18 @@ class Forwarding:
         return True
 
     def _busy_peer(self) -> NodeId:
-        return min(filter(self._is_reached, self._node.peers.busy), default=NO_NODE)
+        return min(filter(self._is_reached, self._peers.busy), default=NO_NODE)
 
     def answer_if_blocked(self, request: ForwardedRequest) -> None:
         """Keep a held request from waiting for a long script at another node."""
-        node, raft = self._node, self._node.shard.raft
+        raft = self._shard.raft
         if request.split is None and all(map(is_kill, request.commands)) and (peer := self._busy_peer()) != NO_NODE:
-            self._send(request, peer, raft.term, node.slot_map.epoch_of(node.shard.group))
+            self._send(request, peer, raft.term, self._slot_map.epoch_of(self._shard.group))
             return
-        busy = {peer for peer in node.peers.busy if self._is_reached(peer) or node.liveness.excuses(peer)}
+        busy = {peer for peer in self._peers.busy if self._is_reached(peer) or self._liveness.excuses(peer)}
         voters = busy.intersection(raft.conf.voters)
         if raft.leader_id in busy or (voters and 2 * len(voters) >= len(raft.conf.voters)):
-            error = CommandError(node.peers.busy[raft.leader_id if raft.leader_id in busy else min(voters)])
+            error = CommandError(self._peers.busy[raft.leader_id if raft.leader_id in busy else min(voters)])
             if request.watches:
                 self.forget_guest(request.session)
             self._fail(request, (error if request.split is None else errors.exec_aborted_by(error)).text)
@@ -238,41 +233,42 @@ class Forwarding:
     def _refuse(self, request: ForwardedRequest) -> None:
         """No leader was found for a request. Where it has a script that runs without one, its commands are looked at
         anew: the others come back in requests of their own."""
-        node, session = self._node, request.session
+        session = request.session
         commands = request.commands if request.split is None and not request.is_internal else []
-        if not any(node.resolver.runs_without_data(node.table.lookup_forwarded(argv), argv) for argv in commands):
+        if not any(
+            self._resolver.runs_without_data(self._node.table.lookup_forwarded(argv), argv) for argv in commands
+        ):
             self._fail(request, NO_LEADER)
             return
         self._end(request)
         session.backlog.extendleft(reversed(commands))
-        node.desk.unblock(session, NO_REPLY)
+        self._desk.unblock(session, NO_REPLY)
 
     def step(self) -> None:
         """Send what is held back to whoever leads now, or execute it here."""
-        node = self._node
         if not self.held:
             return
-        leading = node.shard.raft.leader
-        if leading is not None and node.leadership.permission() is None:
-            if not node.leadership.hands_over():
+        leading = self._shard.raft.leader
+        if leading is not None and self._leadership.permission() is None:
+            if not self._leadership.hands_over():
                 self._ask_majority()
             return
-        leader, term = node.shard.raft.leader_id, node.shard.raft.term
-        asked = (leader, term, node.slot_map.epoch_of(node.shard.group))
+        leader, term = self._shard.raft.leader_id, self._shard.raft.term
+        asked = (leader, term, self._slot_map.epoch_of(self._shard.group))
         for request in list(self.held.values()):
             if self.held.get(request.session.id) is not request:
                 continue
-            if not request.is_internal and node.redirect.applies_to(request.session) and self._redirect(request):
+            if not request.is_internal and self._redirect.applies_to(request.session) and self._answer_moved(request):
                 continue
             if self._relies_on_what_is_lost(request, leader):
                 self._abort(request)
-            elif (permission := node.leadership.permission()) is not None:
+            elif (permission := self._leadership.permission()) is not None:
                 self._execute_here(request, permission)
             elif request.refused_by == asked or not self._is_reached(leader):
                 continue
             elif request.waits_here:
                 self._end(request)
-                node.reads.take(request.session, request.commands)
+                self._reads.take(request.session, request.commands)
             elif self._may_pass_on(request):
                 self._send(request, *asked)
 
@@ -286,15 +282,14 @@ class Forwarding:
         """Whether a request may be forwarded. A guest's may not, since its own node finds the next leader, unless slots
         have moved while some of its commands were executed."""
         session = request.session
-        return not session.is_guest or session.whole is not None or session.side != self._node.place
+        return not session.is_guest or session.whole is not None or session.side != self._state.place
 
     def begin_again(self) -> None:
         """Slots have moved: route every request again that is not at another node."""
-        node = self._node
-        node.bundles.begin_again()
+        self._bundles.begin_again()
         for request in [each for each in self.held.values() if not each.is_internal]:
             session = request.session
-            passed_ms = (node.clock.monotonic_ns() - request.deadline_ns) // 1_000_000 + HOLD_MS
+            passed_ms = (self._node.clock.monotonic_ns() - request.deadline_ns) // 1_000_000 + HOLD_MS
             commands = request.commands
             if request.watches:
                 self._abort(request)
@@ -307,18 +302,18 @@ class Forwarding:
             self._end(request)
             session.wait_began_ms = request.began_ms
             session.backlog.extendleft(reversed(commands))
-            node.desk.unblock(session, NO_REPLY)
+            self._desk.unblock(session, NO_REPLY)
 
     def _is_reached(self, leader: NodeId) -> bool:
-        return leader not in (NO_NODE, self._node.id) and self._node.peers.can_answer(leader)
+        return leader not in (NO_NODE, self._node.id) and self._peers.can_answer(leader)
 
-    def _redirect(self, request: ForwardedRequest) -> bool:
+    def _answer_moved(self, request: ForwardedRequest) -> bool:
         """With `redirect moved`, redirect a client to a leader that was found meanwhile. Returns whether it did."""
-        node, session = self._node, request.session
+        session = request.session
         moved = [
             error
             for argv in request.commands
-            if (error := node.resolver.maybe_moved(session, node.table.lookup_forwarded(argv), argv)) is not None
+            if (error := self._resolver.maybe_moved(session, self._node.table.lookup_forwarded(argv), argv)) is not None
         ]
         if not moved:
             return False
@@ -326,34 +321,33 @@ class Forwarding:
             self._finish(request, encode(moved[0], session.protocol))
             return True
         self._end(request)
-        later = node.desk.set_backlog_aside(session)
-        node.router.route(session, request.commands, None, node.leadership.permission())
-        node.desk.go_on_with(session, later)
+        later = self._desk.set_backlog_aside(session)
+        self._router.route(session, request.commands, None, self._leadership.permission())
+        self._desk.go_on_with(session, later)
         return True
 
     def _ask_majority(self) -> None:
         """This node leads and has no lease: what is held is executed once a majority says that it still leads."""
         asking = [request for request in self.held.values() if not request.round]
         if asking:
-            context = self._node.reads.ask_majority()
+            context = self._reads.ask_majority()
             for request in asking:
                 request.round = context
 
     def on_read_indexes(self, reads: Iterable[ReadState]) -> None:
         """Read indexes have come back, or more was applied: execute what waited for them."""
-        node = self._node
         self._unapplied_indexes.extend(reads)
-        while self._unapplied_indexes and self._unapplied_indexes[0].index <= node.shard.applied.index:
+        while self._unapplied_indexes and self._unapplied_indexes[0].index <= self._shard.applied.index:
             read = self._unapplied_indexes.popleft()
-            permission = node.reads.maybe_permission(read)
+            permission = self._reads.maybe_permission(read)
             for request in [each for each in self.held.values() if each.round == read.context]:
                 if self.held.get(request.session.id) is not request:
                     continue  # one of those before it has ended it
-                if permission is None or node.shard.raft.leader is None or node.leadership.hands_over():
+                if permission is None or self._shard.raft.leader is None or self._leadership.hands_over():
                     # One of those before it has this node hand over: the successor gets it.
                     request.round = 0
                     continue
-                if self._relies_on_what_is_lost(request, node.id):
+                if self._relies_on_what_is_lost(request, self._node.id):
                     self._abort(request)
                     continue
                 self._execute_here(request, permission)
@@ -367,19 +361,19 @@ class Forwarding:
     def _send(self, request: ForwardedRequest, leader: NodeId, term: Term, epoch: int) -> None:
         session = request.session
         request.to = leader
-        request.term, request.epoch, request.map_version = term, epoch, self._node.slot_map.version
+        request.term, request.epoch, request.map_version = term, epoch, self._slot_map.version
         request.number = self._next_number
         self._next_number += 1
         self.held.pop(session.id, None)
         if self._known.get(session) != leader:
             self._known[session] = leader
-            if self._node.place not in session.guest_places:
-                session.guest_places += (self._node.place,)
+            if self._state.place not in session.guest_places:
+                session.guest_places += (self._state.place,)
         if request.begins_watch:
             session.watches_remotely = True
         packed = request.packed or pack_all(request.commands)
-        group = self._node.shard.group
-        self._node.peers.send_request(
+        group = self._shard.group
+        self._peers.send_request(
             leader,
             Request(
                 session.id, request.number, session.database,
@@ -394,34 +388,33 @@ class Forwarding:
         """Execute a request here; what the session has sent behind it came later, and needs a permission of its own."""
         session = request.session
         self._end(request)
-        node = self._node
-        node.desk.release(session)
+        self._desk.release(session)
         session.wait_began_ms = request.began_ms
         if session.watches_remotely:
             # What it watches at another node, this one does not see.
             session.watch_dirty = True
         if request.is_internal:
-            add_internal(node, session, request.commands, request.packed)
-            node.desk.unblock(session, NO_REPLY)
+            self.add_internal(session, request.commands, request.packed)
+            self._desk.unblock(session, NO_REPLY)
             return
         commands = request.commands
         if request.split is not None:
             session.begin_multi(request.split.queued)
-            if not node.pause.in_force:
-                session.reply(node.exec.execute(session, permission))
-                node.desk.unblock(session, NO_REPLY)
+            if not self._pause.in_force:
+                session.reply(self._exec.execute(session, permission))
+                self._desk.unblock(session, NO_REPLY)
                 return
             commands = [AGAIN]  # the router puts it off, as it does with single commands
-        later = node.desk.set_backlog_aside(session)
-        node.turns.begin()
-        node.router.route(session, commands, None, permission)
-        node.desk.go_on_with(session, later)
+        later = self._desk.set_backlog_aside(session)
+        self._turns.begin()
+        self._router.route(session, commands, None, permission)
+        self._desk.go_on_with(session, later)
 
     def _end(self, request: ForwardedRequest) -> Any:
         """End a request. Returns the reply with which the log has ended its wait, or NO_REPLY."""
         self._requests.pop(request.session.id, None)
         self.held.pop(request.session.id, None)
-        return self._node.blocking.expect_no_more(request.token) if request.token else NO_REPLY
+        return self._blocking.expect_no_more(request.token) if request.token else NO_REPLY
 
     def _forget(self, session: Session) -> None:
         """A client is gone while it waits."""
@@ -433,12 +426,7 @@ class Forwarding:
         """Have the leader drop the guest of a session that is gone, or watches nothing any more."""
         leader = self._known.pop(session, NO_NODE)
         if leader != NO_NODE:
-            self._node.peers.send_request(leader, Request(session.id, 0, 0, 2, b"", group=self._node.shard.group))
-
-    def shares_of(self, carrier: int) -> list[Share]:
-        """The shares of the bundle that a carrier has under way; empty if it has none."""
-        request = self._requests.get(carrier)
-        return [] if request is None else request.shares
+            self._peers.send_request(leader, Request(session.id, 0, 0, 2, b"", group=self._shard.group))
 
     def is_held(self, session: Session) -> bool:
         """Whether a session's commands wait here for somebody who leads."""
@@ -454,11 +442,11 @@ class Forwarding:
         asked to end it, and answers."""
         request.ends = CommandError(errors.UNBLOCKED) if by_error else NIL_ARRAY
         if request.to != NO_NODE:
-            interrupt = Interrupt(request.session.id, request.number, by_error, self._node.shard.group)
-            self._node.peers.send_interrupt(request.to, interrupt)
+            interrupt = Interrupt(request.session.id, request.number, by_error, self._shard.group)
+            self._peers.send_interrupt(request.to, interrupt)
             return
         self._end(request)
-        self._node.desk.unblock(request.session, request.ends)
+        self._desk.unblock(request.session, request.ends)
 
     def on_answer(self, sender: NodeId, answer: Answer) -> None:
         """The leader has answered a request. Raises FrameError where that is no answer to it."""
@@ -486,13 +474,13 @@ class Forwarding:
             return
         if request.shares:
             self._end(request)
-            self._node.bundles.part(request)
+            self._bundles.part(request)
         elif request.ends is not NO_REPLY:
             self._end(request)
-            self._node.desk.unblock(request.session, request.ends)
+            self._desk.unblock(request.session, request.ends)
         else:
             if request.token:  # the log may tell yet that the wait has ended
-                self._node.blocking.expect_no_more(request.token)
+                self._blocking.expect_no_more(request.token)
                 self._name_wait(request)
                 now_ns = self._node.clock.monotonic_ns()
                 passed_ms = (now_ns - request.deadline_ns) // 1_000_000 + HOLD_MS
@@ -508,19 +496,18 @@ class Forwarding:
 
     def _is_here(self, request: ForwardedRequest) -> bool:
         """Whether a request that was sent still belongs to this side's shard."""
-        return request.map_version in (0, self._node.slot_map.version)
+        return request.map_version in (0, self._slot_map.version)
 
     def _on_executed(self, request: ForwardedRequest, data: bytes) -> None:
         """The leader has executed a request. Raises ValueError where it has not answered what was asked."""
-        node = self._node
         if request.split is not None:
             self._finish_transaction(request, request.split, data)
             return
         if request.command is not None:
-            node.observer.on_run_answered_elsewhere(request.command, request.calls, data)
+            self._observer.on_run_answered_elsewhere(request.command, request.calls, data)
         elif not request.is_internal:
-            commands = [node.table.lookup_forwarded(argv) for argv in request.commands]
-            node.observer.on_answered_elsewhere(commands, data)
+            commands = [self._node.table.lookup_forwarded(argv) for argv in request.commands]
+            self._observer.on_answered_elsewhere(commands, data)
         self._finish(request, data)
 
     def _finish_transaction(self, request: ForwardedRequest, split: Split, data: bytes) -> None:
@@ -530,22 +517,22 @@ class Forwarding:
         if not split.is_done(data):
             self._finish(request, encode(NIL_ARRAY, session.protocol) if data in _NO_ARRAY else data)
             return
-        replies = self._node.exec.own_replies(session, split) if split.own else []
+        replies = self._exec.own_replies(session, split) if split.own else []
         data = split.whole(data, [encode(reply, session.protocol) for reply in replies])
         sent = [command if command.needs_leader else None for command, _ in split.queued]
-        self._node.observer.on_answered_elsewhere(sent, data, data.index(b"\r\n") + 2)
+        self._observer.on_answered_elsewhere(sent, data, data.index(b"\r\n") + 2)
         self._finish(request, data)
 
     def _finish(self, request: ForwardedRequest, data: bytes) -> None:
         session = request.session
         if request.shares:
-            self._node.bundles.answer(request, data)
+            self._bundles.answer(request, data)
             self._end(request)
             return
         self._end(request)
         if request.split is not None:
-            self._node.watches.unwatch(session)
-        self._node.desk.finish(session, data)
+            self._watches.unwatch(session)
+        self._desk.finish(session, data)
 
     def _abort(self, request: ForwardedRequest) -> None:
         """A transaction relies on watched keys, and nobody knows any more whether these were changed. From now on its
@@ -578,16 +565,16 @@ class Forwarding:
         for each in requests:
             if each.writes and not each.token:
                 each.last_word_ns = now_ns + LAST_WORD_MS * 1_000_000
-            elif each.token and not self._node.shard.is_held:
+            elif each.token and not self._shard.is_held:
                 each.last_word_ns = now_ns + FOLLOW_MS * 1_000_000
         self._leave(peer, [each for each in requests if not each.last_word_ns])
 
     def _leave(self, peer: NodeId, lost: list[ForwardedRequest]) -> None:
         for request in lost:
-            if request.token and self._node.shard.is_held:
+            if request.token and self._shard.is_held:
                 asked_ns = request.deadline_ns - HOLD_MS * 1_000_000
                 call = BlockedCall(None, request.commands[0], asked_ns, request.began_ms, request.ends)
-                self._node.blocking.follow_log(request.session, request.token, request.term, call, self._end(request))
+                self._blocking.follow_log(request.session, request.token, request.term, call, self._end(request))
             elif request.writes or request.token:
                 self._fail(request, UNKNOWN_OUTCOME)
             elif request.may_wait:
@@ -608,38 +595,29 @@ class Forwarding:
     def check(self) -> None:
         """Assert the invariants."""
         assert self.held.keys() <= self._requests.keys()
-        assert all(not session.closed and self._node.place in session.guest_places for session in self._known)
+        assert all(not session.closed and self._state.place in session.guest_places for session in self._known)
         for request in self._requests.values():
             assert request.session.blocked is not None
             assert request.session.id not in self.held or request.to == NO_NODE
             assert request.session.id not in self.held or request.is_internal or self._is_here(request)
-            assert request.to == NO_NODE or self._node.peers.can_answer(request.to)
+            assert request.to == NO_NODE or self._peers.can_answer(request.to)
             assert not request.may_wait or len(request.commands) == 1
 
-
-class Writes(Protocol):
-    """A node's side of a shard that it leads."""
-
-    room: Room
-    shard: Shard
-    table: CommandTable
-
-
-def add_internal(node: Writes, session: Session, commands: list[list[bytes]], packed: bytes | None = None) -> None:
-    """Put internal commands into the open batch; `session` gets their replies. Those that bring keys are refused
-    where memory is all but full. `packed` is all of them in RESP, where that is known already."""
-    for argv in commands:
-        command, shard = node.table.lookup_logged(argv), node.shard
-        if command.denies_oom and not node.room.has_reserve():
-            session.reply(CommandError(node.room.refusal))
-            continue
-        if ALONE in command.traits:
-            shard.end_batch()
-        data = packed if packed is not None and len(commands) == 1 else pack_large(argv)
-        batch = shard.add_writes(session.segment_for(shard.batch), command, [argv], 0, data)
-        batch.is_urgent |= URGENT in command.traits
-        if ALONE in command.traits:
-            shard.end_batch()
+    def add_internal(self, session: Session, commands: list[list[bytes]], packed: bytes | None = None) -> None:
+        """Put internal commands into the open batch; `session` gets their replies. Those that bring keys are refused
+        where memory is all but full. `packed` is all of them in RESP, where that is known already."""
+        for argv in commands:
+            command, shard = self._node.table.lookup_logged(argv), self._shard
+            if command.denies_oom and not self._room.has_reserve():
+                session.reply(CommandError(self._room.refusal))
+                continue
+            if ALONE in command.traits:
+                shard.end_batch()
+            data = packed if packed is not None and len(commands) == 1 else pack_large(argv)
+            batch = shard.add_writes(session.segment_for(shard.batch), command, [argv], 0, data)
+            batch.is_urgent |= URGENT in command.traits
+            if ALONE in command.traits:
+                shard.end_batch()
 
 
 def may_wait(command: Command, argv: list[bytes]) -> bool:

@@ -25,74 +25,32 @@ The file is long because it has both ends of a read index: the node that asks, a
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any
 
 from redraft.commands import errors
 from redraft.commands.command import Command
 from redraft.errors import CommandError
 from redraft.ids import Index, NodeId, Term
+from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ALWAYS, Permission, Right
+from redraft.node.base.slot_map import SlotMap
+from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.registry import Desk
+from redraft.node.clients.scheduler import Turns
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
-from redraft.node.dispatch.forward_request import NOBODY, ForwardedRequest, Forwards
+from redraft.node.dispatch.dispatcher import Router
+from redraft.node.dispatch.forward_request import NOBODY, ForwardedRequest
 from redraft.node.dispatch.read_batcher import Crowd, Reading
-from redraft.node.transport.outbox import ReadIndex
+from redraft.node.replica.leadership import Leadership
+from redraft.node.replica.shard_clock import Clocks
+from redraft.node.transport.outbox import Peers, ReadIndex
 from redraft.raft.messages import AnyMessage, Append, Heartbeat
 from redraft.raft.ready import ReadState
 from redraft.resp.reply import NIL_ARRAY
 
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.commands.table import CommandTable
-    from redraft.common.clock import Clock
-    from redraft.node.base.slot_map import SlotMap
-    from redraft.node.clients.scheduler import Turns
-    from redraft.node.dispatch.dispatcher import Router
-    from redraft.node.replica.shard_clock import Clocks
-    from redraft.node.transport.outbox import Peers
-    from redraft.shard.shard import Shard
-
 PATIENCE_TICKS = 3
 """Raft ticks after which waiting reads are passed on."""
 _STALE = Permission(Right.STALE, ALWAYS)
-
-
-class Grants(Protocol):
-    """Knows whether this node may answer now."""
-
-    def permission(self) -> Permission | None: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    clock: Clock
-    clocks: Clocks
-    config: ConfigGroup
-    crowd: Crowd
-    desk: Desk
-    peers: Peers
-    plain: bool
-    router: Router
-    serves: bool
-    shard: Shard
-    slot_map: SlotMap
-    state_ms: int
-    table: CommandTable
-    turns: Turns
-
-    @property
-    def forwarding(self) -> Forwards: ...
-
-    @property
-    def leadership(self) -> Grants: ...
-
-    @property
-    def id(self) -> NodeId: ...
-
-    def monotonic_ms(self) -> int: ...
-
-    def visit(self) -> None: ...
 
 
 class Round:
@@ -117,8 +75,32 @@ class Round:
 class Reads:
     """The reads that wait at one node, and the read indexes that others ask it for."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        state: ShardState,
+        clocks: Clocks,
+        crowd: Crowd,
+        desk: Desk,
+        leadership: Leadership,
+        needs_leader: Event[[ForwardedRequest]],
+        peers: Peers,
+        router: Router,
+        slot_map: SlotMap,
+        turns: Turns,
+    ) -> None:
         self._node = node
+        self._state = state
+        self._shard = state.shard
+        self._clocks = clocks
+        self._crowd = crowd
+        self._desk = desk
+        self._leadership = leadership
+        self._needs_leader = needs_leader
+        self._peers = peers
+        self._router = router
+        self._slot_map = slot_map
+        self._turns = turns
         self.gathered: list[Reading] = []
         """Reads that have come since the leader was last asked."""
         self._rounds: dict[int, Round] = {}
@@ -132,7 +114,6 @@ class Reads:
         self.confirmed_as_of = -1
         """The latest of those moments whose read index has come back and is applied."""
         self._next_context = 1
-        self._last_heard_ns = 0
         self._leader_commit = Index(0)
 
     # Reads of sessions here.
@@ -146,7 +127,7 @@ class Reads:
                 on_timeout=lambda: self._end(session, NIL_ARRAY),
                 on_error=lambda: self._end(session, CommandError(errors.UNBLOCKED)),
             )
-            self._node.desk.block(session, blocked)
+            self._desk.block(session, blocked)
         else:
             Desk.hold(session)
         self.gathered.append((session, commands, command))
@@ -159,24 +140,24 @@ class Reads:
         """End a session's blocking read early, before it has begun."""
         for reads in (self.gathered, *[found.reads for found in self._rounds.values()]):
             reads[:] = [reading for reading in reads if reading[0] is not session]
-        self._node.desk.unblock(session, reply)
+        self._desk.unblock(session, reply)
 
     def ask(self) -> None:
         """Ask the leader about what came in. Called before the tick's frames leave."""
         if not self.gathered or self._open_question:
             return
         gathered, self.gathered = self.gathered, []
-        if not self._node.peers.linked(self._node.shard.raft.leader_id):
+        if not self._peers.linked(self._shard.raft.leader_id):
             self._pass_on(gathered)
             return
-        found, raft, group = self._new_round(gathered), self._node.shard.raft, self._node.shard.group
-        epoch = self._node.slot_map.epoch_of(group)
+        found, raft, group = self._new_round(gathered), self._shard.raft, self._shard.group
+        epoch = self._slot_map.epoch_of(group)
         found.sent_to = (raft.leader_id, raft.term, epoch)
         self._open_question = found.number
-        self._node.peers.ask_read_index(raft.leader_id, group, found.number, epoch)
+        self._peers.ask_read_index(raft.leader_id, group, found.number, epoch)
 
     def _new_round(self, reads: list[Reading]) -> Round:
-        found = self._rounds[self._next_number] = Round(self._next_number, reads, next(self._node.desk.moments))
+        found = self._rounds[self._next_number] = Round(self._next_number, reads, next(self._desk.moments))
         self._next_number += 1
         return found
 
@@ -196,7 +177,7 @@ class Reads:
 
     def step(self) -> None:
         """More was applied, or may be read: execute what has waited for it."""
-        applied = self._node.shard.applied.index
+        applied = self._shard.applied.index
         for found in [each for each in self._rounds.values() if each.index is not None and each.index <= applied]:
             del self._rounds[found.number]
             if found.time_ms is None:
@@ -206,7 +187,7 @@ class Reads:
 
     def read_now(self, session: Session, commands: list[list[bytes]]) -> None:
         """Execute reads on this node's data, once the session's own writes are applied here."""
-        shard = self._node.shard
+        shard = self._shard
         write_index = session.written.get(shard.group, 0)
         if write_index <= shard.applied.index:
             self.execute_alone([(session, commands, None)], _STALE)
@@ -214,17 +195,15 @@ class Reads:
         Desk.hold(session)
         found = self._new_round([(session, commands, None)])
         found.index = Index(write_index)
-        node = self._node
-        if node.peers.linked(node.shard.raft.leader_id):
+        if self._peers.linked(self._shard.raft.leader_id):
             # The leader reports its commit index as soon as it is asked.
-            node.peers.ask_read_index(node.shard.raft.leader_id, node.shard.group, found.number)
+            self._peers.ask_read_index(self._shard.raft.leader_id, self._shard.group, found.number)
 
     def _execute(self, reads: list[Reading], time_ms: int, permission: Permission) -> None:
-        node = self._node
-        node.shard.present.set_clock(node.state_ms if node.serves else time_ms)
-        if node.plain:
-            reads = node.crowd.execute_alike(reads, permission)
-        if not node.serves:
+        self._shard.present.set_clock(self._state.state_ms if self._state.serves else time_ms)
+        if self._node.plain:
+            reads = self._crowd.execute_alike(reads, permission)
+        if not self._state.serves:
             present: list[Reading] = []
             for reading in reads:
                 session, commands, _ = reading
@@ -237,42 +216,40 @@ class Reads:
 
     def execute_alone(self, reads: list[Reading], permission: Permission | None) -> None:
         """Execute what each session has sent as the router does it."""
-        node = self._node
         resumed: list[Session] = []
         for session, commands, _ in reads:
             if session.closed:
                 continue
             waited = session.blocked is not None
-            later = node.desk.set_backlog_aside(session)
-            node.turns.begin()
+            later = self._desk.set_backlog_aside(session)
+            self._turns.begin()
             if permission is _STALE:  # keys expire by a clock that does not stand still with the state's
-                with node.shard.present.as_of(node.state_ms):
-                    node.router.route(session, commands, None, permission)
+                with self._shard.present.as_of(self._state.state_ms):
+                    self._router.route(session, commands, None, permission)
             else:
-                node.router.route(session, commands, None, permission)
+                self._router.route(session, commands, None, permission)
             session.backlog.extend(later)  # at once: the next one's script may ask who is owed replies (`busy`)
             if waited:  # else whoever is looking at what it has sent goes on
                 resumed.append(session)
         for session in resumed:
-            node.desk.resume(session)
+            self._desk.resume(session)
 
     def _find_due(self, session: Session, commands: list[list[bytes]]) -> bool:
-        node = self._node
         return any(
-            node.shard.present.finds_due(node.table.lookup_forwarded(argv), [argv], session.database)
+            self._shard.present.finds_due(self._node.table.lookup_forwarded(argv), [argv], session.database)
             for argv in commands
         )
 
     def begin_again(self) -> None:
         """Slots have moved: route every waiting read again."""
         waiting = [each for found in self._rounds.values() for each in found.reads] + self.gathered
-        waiting += self._node.crowd.give_up()
+        waiting += self._crowd.give_up()
         self._rounds.clear()
         self.gathered, self._open_question = [], 0
         for session, commands, _ in waiting:
             if not session.closed:
                 session.backlog.extendleft(reversed(commands))
-                self._node.desk.unblock(session, NO_REPLY)
+                self._desk.unblock(session, NO_REPLY)
 
     def _pass_on(self, reads: list[Reading], refused_by: tuple[NodeId, Term, int] = NOBODY) -> None:
         for session, commands, _ in reads:
@@ -288,10 +265,10 @@ class Reads:
     ) -> None:
         request = ForwardedRequest(session, commands)
         request.may_wait = self._may_wait(commands)
-        request.waits_here = request.may_wait and waits_here and self._node.shard.is_held
+        request.waits_here = request.may_wait and waits_here and self._shard.is_held
         if request.waits_here:  # it needs a read index again; the same node may well execute any other
             request.refused_by = refused_by
-        self._node.forwarding.forward(request)
+        self._needs_leader.emit(request)
 
     def tick(self) -> None:
         """A Raft tick: what has waited for too long is passed on."""
@@ -324,13 +301,13 @@ class Reads:
     def ask_majority(self) -> int:
         """Request a read index for what has come in by now. Returns the context with which it will come back."""
         context = self._new_context()
-        self._own_questions[context] = next(self._node.desk.moments)
-        self._node.shard.raft.read_index([context], self._node.monotonic_ms())
+        self._own_questions[context] = next(self._desk.moments)
+        self._shard.raft.read_index([context], self._node.monotonic_ms())
         return context
 
     def maybe_permission(self, read: ReadState) -> Permission | None:
         """The permission that an applied read index of `ask_majority` gives; None if the lead was lost meanwhile."""
-        assert read.index <= self._node.shard.applied.index
+        assert read.index <= self._shard.applied.index
         as_of = self._own_questions.pop(read.context, None)
         if as_of is None:
             return None
@@ -347,16 +324,16 @@ class Reads:
     def on_question(self, sender: NodeId, number: int, epoch: int = 0) -> None:
         """A node asks for a read index, by an epoch of the shard."""
         node = self._node
-        if 0 < epoch < node.config.table.epoch_of(node.shard.group):
-            node.peers.send_read_index(sender, ReadIndex(number, refused=True, group=node.shard.group))
-        elif node.leadership.permission() is not None:  # `serves` may be out of date after a rest
-            self._answer(sender, number, node.shard.raft.commit_index)
-        elif node.shard.raft.leader is not None:
+        if 0 < epoch < node.config.table.epoch_of(self._shard.group):
+            self._peers.send_read_index(sender, ReadIndex(number, refused=True, group=self._shard.group))
+        elif self._leadership.permission() is not None:  # `serves` may be out of date after a rest
+            self._answer(sender, number, self._shard.raft.commit_index)
+        elif self._shard.raft.leader is not None:
             context = self._new_context()
             self._remote_questions[context] = (sender, number)
-            node.shard.raft.read_index([context], node.monotonic_ms())
+            self._shard.raft.read_index([context], node.monotonic_ms())
         else:
-            node.peers.send_read_index(sender, ReadIndex(number, refused=True, group=node.shard.group))
+            self._peers.send_read_index(sender, ReadIndex(number, refused=True, group=self._shard.group))
 
     def on_read_states(self, reads: Iterable[ReadState]) -> list[ReadState]:
         """Read indexes were confirmed at this leader. Answers those that other nodes asked for, and returns the
@@ -370,17 +347,17 @@ class Reads:
         return own
 
     def _answer(self, sender: NodeId, number: int, index: Index) -> None:
-        shard = self._node.shard
+        shard = self._shard
         shard.raft.tell_commit()  # it can read when it has heard of the commit
-        shard.present.set_clock(self._node.clocks.now_ms())
+        shard.present.set_clock(self._clocks.now_ms())
         answer = ReadIndex(number, index, shard.present.clock_ms, group=shard.group)
-        self._node.peers.send_read_index(sender, answer)
+        self._peers.send_read_index(sender, answer)
 
     def on_leadership_lost(self) -> None:
         """This node no longer leads: read indexes that others have asked for will not come back."""
         for sender, number in self._remote_questions.values():
-            refusal = ReadIndex(number, refused=True, group=self._node.shard.group)
-            self._node.peers.send_read_index(sender, refusal)
+            refusal = ReadIndex(number, refused=True, group=self._shard.group)
+            self._peers.send_read_index(sender, refusal)
         self._remote_questions.clear()
         self._own_questions.clear()
 
@@ -388,31 +365,25 @@ class Reads:
 
     def on_raft_message(self, message: AnyMessage) -> None:
         """A message of the group has come; those from the leader carry its commit index."""
-        if isinstance(message, Append | Heartbeat) and message.sender == self._node.shard.raft.leader_id:
-            self._last_heard_ns = self._node.clock.monotonic_ns()
+        if isinstance(message, Append | Heartbeat) and message.sender == self._shard.raft.leader_id:
+            self._state.leader_heard_ns = self._node.clock.monotonic_ns()
             commit = message.commit if isinstance(message, Append) else message.whole_commit
             self._leader_commit = max(self._leader_commit, commit)
 
     def on_alive(self, silent_ms: int) -> None:
         """The leader sends no heartbeats during a rest, but was known to be alive `silent_ms` ago."""
-        if self._last_heard_ns:
-            self._last_heard_ns = self._node.clock.monotonic_ns() - silent_ms * 1_000_000
+        if self._state.leader_heard_ns:
+            self._state.leader_heard_ns = self._node.clock.monotonic_ns() - silent_ms * 1_000_000
 
     def lag_entries(self) -> int:
         """Committed entries that are not applied here, as far as the leader has told."""
-        return max(0, self._leader_commit - self._node.shard.applied.index)
+        return max(0, self._leader_commit - self._shard.applied.index)
 
     def lag_ms(self) -> int:
         """How long ago the leader was heard of; 0 where this node leads, -1 where it never was."""
-        if self._node.shard.raft.leader is not None:
+        if self._shard.raft.leader is not None:
             return 0
-        return self.silent_ms()
-
-    def silent_ms(self) -> int:
-        """How long ago the last leader was heard that this node followed; -1 if it has followed none."""
-        if not self._last_heard_ns:
-            return -1
-        return (self._node.clock.monotonic_ns() - self._last_heard_ns) // 1_000_000
+        return self._state.leader_silent_ms()
 
     def check(self) -> None:
         """Assert the invariants."""

@@ -11,25 +11,14 @@ What this leaves out: commands that may wait (`blocking`).
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple
 
 from redraft.commands.command import Command
+from redraft.node.clients.registry import Desk
 from redraft.node.clients.session import Segment, Session
 from redraft.node.dispatch.transaction_plan import AGAIN
+from redraft.node.replica.proxy_sessions import ProxySessions
 from redraft.shard.batch import Batch, Repetition, Transaction
-
-if TYPE_CHECKING:
-    from redraft.node.clients.registry import Desk
-    from redraft.node.replica.blocking import Refuses
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    desk: Desk
-
-    @property
-    def guests(self) -> Refuses: ...
 
 
 class _Piece(NamedTuple):
@@ -41,7 +30,7 @@ class _Piece(NamedTuple):
     """Whether the client wants the replies."""
 
 
-def begin_again(node: Host, batches: Sequence[Batch]) -> None:
+def begin_again(desk: Desk, proxies: ProxySessions, batches: Sequence[Batch]) -> None:
     """Take out of some batches the commands that can be routed again, and have them routed. The caller refuses the
     rest."""
     segments = {segment for batch in batches for segment in batch.owners}
@@ -59,9 +48,7 @@ def begin_again(node: Host, batches: Sequence[Batch]) -> None:
                     piece = _Piece(command, argvs[position : position + count], taker in segments)
                     pieces[taker.session].append(piece)
                 position += count
-    begun = {
-        session for session, own in pieces.items() if node.guests.refuse(session) or _look_again(node, session, own)
-    }
+    begun = {session for session, own in pieces.items() if proxies.refuse(session) or _look_again(desk, session, own)}
     for batch in batches:
         batch.owners = [segment for segment in batch.owners if segment.session not in begun]
 
@@ -74,7 +61,7 @@ def _waits_only_for(segments: set[Segment], session: Session) -> bool:
     return segments.issuperset(session.segments)
 
 
-def _look_again(node: Host, session: Session, pieces: list[_Piece]) -> bool:
+def _look_again(desk: Desk, session: Session, pieces: list[_Piece]) -> bool:
     """Route a session's commands again, if that is possible. Returns whether it was."""
     for command, _, is_answered in pieces:
         if not is_answered or (isinstance(command, Command) and command.internal):
@@ -92,5 +79,5 @@ def _look_again(node: Host, session: Session, pieces: list[_Piece]) -> bool:
         session.watch_dirty = bool(transaction.watched)  # nobody has watched these keys since
     session.segments.clear()
     session.backlog.extendleft(reversed(argvs))
-    node.desk.woken[session] = None
+    desk.woken[session] = None
     return True

@@ -15,21 +15,21 @@ Invariants (`check`): a session is in one bundle at most, and blocked meanwhile;
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Callable
+from functools import partial
 from itertools import accumulate
 from operator import itemgetter
-from typing import TYPE_CHECKING, Protocol
 
+from redraft.commands.command import Command
+from redraft.ids import NodeId, Term
+from redraft.node.base.events import Event
+from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.registry import HELD, Desk
 from redraft.node.clients.session import Session
-from redraft.node.dispatch.forward_request import NOBODY, ForwardedRequest, Forwards, Share
+from redraft.node.dispatch.forward_request import NOBODY, ForwardedRequest, Share
 from redraft.resp.elements import so_many
 from redraft.resp.encoder import ENCODED_OK
 from redraft.resp.parser import Limits, RequestParser
-
-if TYPE_CHECKING:
-    from redraft.commands.command import Command
-    from redraft.ids import NodeId, Term
-    from redraft.shard.shard import Shard
 
 MOST_SHARE_BYTES = 4 << 10
 """A client that sends more at once has a request of its own."""
@@ -39,22 +39,16 @@ _PACKED = itemgetter(2)
 """The bytes of a share."""
 
 
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    desk: Desk
-    shard: Shard
-    steady_ms: int
-
-    @property
-    def forwarding(self) -> Forwards: ...
-
-
 class Bundles:
     """The bundles of one node for one shard."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(
+        self, node: NodeState[ShardState], state: ShardState, desk: Desk, needs_leader: Event[[ForwardedRequest]]
+    ) -> None:
         self._node = node
+        self._shard = state.shard
+        self._desk = desk
+        self._needs_leader = needs_leader
         self.gathered: dict[tuple[Command, int, int], list[Share]] = {}
         """What has come since bundles were last sent: by command, database and protocol."""
         self._free: list[Session] = []
@@ -75,17 +69,19 @@ class Bundles:
         for shares in gathered.values():
             self._part(shares, NOBODY)
 
-    def send(self) -> None:
+    def send(self, send_now: Callable[[ForwardedRequest], bool]) -> None:
         """Send what was gathered. Called before the tick's frames leave."""
         gathered, self.gathered = self.gathered, {}
         for (command, database, protocol), shares in gathered.items():
             while shares:
                 ends = list(accumulate(map(len, map(_PACKED, shares))))
                 count = bisect_left(ends, MOST_BYTES) + 1
-                self._send(command, database, protocol, shares[:count])
+                request = self._request(command, database, protocol, shares[:count])
+                if not send_now(request):
+                    self.part(request)
                 shares = shares[count:]
 
-    def _send(self, command: Command, database: int, protocol: int, shares: list[Share]) -> None:
+    def _request(self, command: Command, database: int, protocol: int, shares: list[Share]) -> ForwardedRequest:
         carrier = self._free.pop() if self._free else self._new_carrier()
         carrier.database = database
         if carrier.protocol != protocol:
@@ -94,17 +90,17 @@ class Bundles:
         request.writes, request.command, request.shares = True, command, shares
         request.calls = sum([len(commands) for _, commands, _ in shares])
         request.packed = b"".join([packed for _, _, packed in shares])
-        if not self._node.forwarding.send_now(request):
-            self.part(request)
+        self._desk.batched_calls[carrier.id] = partial(_calls_of, shares)
+        return request
 
     def _new_carrier(self) -> Session:
-        carrier = Session(self._node.desk.new_id(), "", "", RequestParser(Limits()), self._node.steady_ms)
+        carrier = Session(self._desk.new_id(), "", "", RequestParser(Limits()), self._node.steady_ms)
         Desk.hold(carrier)
         return carrier
 
     def part(self, request: ForwardedRequest) -> None:
         """Nothing of a bundle was executed: its clients' writes are requests of their own from now on."""
-        self._free.append(request.session)
+        self._recycle(request.session)
         self._part(request.shares, request.refused_by)
 
     def _part(self, shares: list[Share], refused_by: tuple[NodeId, Term, int]) -> None:
@@ -112,17 +108,17 @@ class Bundles:
             if not session.closed:
                 alone = ForwardedRequest(session, commands)
                 alone.writes, alone.packed, alone.refused_by = True, packed, refused_by
-                self._node.forwarding.forward(alone)
+                self._needs_leader.emit(alone)
 
     def answer(self, request: ForwardedRequest, data: bytes) -> None:
         """Share out the replies to a bundle. Raises ValueError where these are not as many as its commands."""
-        carrier, desk, group = request.session, self._node.desk, self._node.shard.group
+        carrier, desk, group = request.session, self._desk, self._shard.group
         write_index = carrier.written.get(group, 0)
         count = request.calls
         is_plain = data == ENCODED_OK * count
         replies = [] if is_plain else so_many(data, count)
         may_fail = not is_plain and b"-" in data
-        self._free.append(carrier)
+        self._recycle(carrier)
         position = 0
         for session, commands, _ in request.shares:
             own = len(commands)
@@ -143,3 +139,11 @@ class Bundles:
         assert len(sessions) == len(set(sessions))
         assert all(session.blocked is HELD or session.closed for session in sessions)
         assert len(self._free) == len(set(self._free))
+
+    def _recycle(self, carrier: Session) -> None:
+        del self._desk.batched_calls[carrier.id]
+        self._free.append(carrier)
+
+
+def _calls_of(shares: list[Share]) -> list[tuple[Session, list[bytes]]]:
+    return [(session, argv) for session, commands, _ in shares for argv in commands]

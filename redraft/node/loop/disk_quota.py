@@ -19,18 +19,13 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Protocol
 
 from redraft.ids import NodeId, group_name
+from redraft.node.base.state import NodeState
+from redraft.node.peers.amnesia import Memory
+from redraft.node.peers.members import Members
+from redraft.node.shards.context import Side
 from redraft.raft.quorum import VoteResult, vote_result
-
-if TYPE_CHECKING:
-    from redraft.config.settings import Settings
-    from redraft.node.base.process_info import ProcessFacts
-    from redraft.node.peers.amnesia import Memory
-    from redraft.node.peers.members import Members
-    from redraft.node.replica.memory_quota import Room
-    from redraft.shard.shard import Shard
 
 log = logging.getLogger("redraft.node")
 
@@ -42,47 +37,13 @@ FAR_FROM_IT = 4
 """The exact check is skipped while this many times `flush-log-bytes` for each shard is free beyond the reserve."""
 
 
-class Flushes(Protocol):
-    """Writes a shard's image."""
-
-    def request(self) -> None: ...
-
-
-class Side(Protocol):
-    """What this module needs from a node's side of a shard."""
-
-    @property
-    def flusher(self) -> Flushes: ...
-
-    room: Room
-    shard: Shard
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    members: Members
-    memory: Memory
-    process: ProcessFacts
-    settings: Settings
-
-    @property
-    def id(self) -> NodeId: ...
-
-    @property
-    def awake(self) -> Sequence[Side]: ...
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
-
-
 class DiskWatch:
     """What one node knows of full disks."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[Side], members: Members, memory: Memory) -> None:
         self._node = node
-        self.is_full = False
-        """Whether this node's disk is nearly full."""
+        self._members = members
+        self._memory = memory
         self._is_to_flush = False
         """Whether a flush would make room."""
         self._was_any_full = False
@@ -103,20 +64,22 @@ class DiskWatch:
     def _look_at_own(self) -> None:
         node, (free, whole) = self._node, self._node.process.disk_size()
         reserve = min(node.settings.disk_reserve, whole // MOST_RESERVED)
-        reserve += self.is_full * reserve // 4  # hysteresis, so that `is_full` does not flap
+        reserve += self._node.is_disk_full * reserve // 4  # hysteresis, so that `is_full` does not flap
         if not reserve or free > reserve + FAR_FROM_IT * len(node.sides) * node.settings.flush_log_bytes:
-            self.is_full = False
+            self._node.is_disk_full = False
             self._unflushed.clear()
             return
         needed = reserve + node.process.log_bytes()
         if not self._unflushed:
             self._unflushed_bytes = 0
         elif free >= needed + self._count_unflushed(node.awake):
-            self.is_full = self._is_to_flush = False
+            self._node.is_disk_full = self._is_to_flush = False
             return
         unflushed = self._count_unflushed(node.sides)
-        was_full, self.is_full = self.is_full, free < needed + unflushed
-        self._is_to_flush = self.is_full and (self._is_to_flush or not was_full or unflushed > whole // WORTH_A_FLUSH)
+        was_full, self._node.is_disk_full = self._node.is_disk_full, free < needed + unflushed
+        self._is_to_flush = self._node.is_disk_full and (
+            self._is_to_flush or not was_full or unflushed > whole // WORTH_A_FLUSH
+        )
         if self._is_to_flush and free > reserve // 2 + unflushed:  # else the flush might take the last of the disk
             self._is_to_flush = False
             for side in node.sides:
@@ -133,9 +96,8 @@ class DiskWatch:
 
     def _full(self) -> frozenset[NodeId]:
         """The nodes whose disks are nearly full, as far as they have said so."""
-        node = self._node
-        own = {node.id} if self.is_full else set()
-        return frozenset(own.union(node.memory.others.with_full_disks()))
+        own = {self._node.id} if self._node.is_disk_full else set()
+        return frozenset(own.union(self._memory.others.with_full_disks()))
 
     def _look(self, side: Side, full: frozenset[NodeId]) -> None:
         raft, room = side.shard.raft, side.room
@@ -149,7 +111,7 @@ class DiskWatch:
             )  # fmt: skip
 
     def _is_short(self, side: Side, full: frozenset[NodeId]) -> bool:
-        conf, is_heard = side.shard.raft.conf, self._node.members.is_heard
+        conf, is_heard = side.shard.raft.conf, self._members.is_heard
         voters = {*conf.voters, *conf.outgoing}
         if full.isdisjoint(voters):
             return False

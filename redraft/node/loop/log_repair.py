@@ -24,56 +24,31 @@ What this leaves out: the config group, whose whole log is in memory (`storage.g
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Mapping
 
 from redraft.errors import DamagedDataError
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index
 from redraft.node.base.integrity import LOG, Integrity
+from redraft.node.base.state import NodeState
+from redraft.node.clients.registry import Desk
+from redraft.node.peers.amnesia import Memory
+from redraft.node.shards.context import Side
+from redraft.node.shards.ready_loop import Persist
 from redraft.raft.log import Gap
 from redraft.raft.messages import AppendReply, Position
-
-if TYPE_CHECKING:
-    from redraft.common.clock import Clock
-    from redraft.node.clients.registry import Desk
-    from redraft.node.peers.amnesia import Memory
-    from redraft.node.replica.flusher import Flusher
-    from redraft.node.replica.leadership import Leadership
-    from redraft.node.shards.ready_loop import Persist
-    from redraft.shard.shard import AppliedPoint, Shard
+from redraft.shard.shard import AppliedPoint
 
 log = logging.getLogger("redraft.node")
-
-
-class Side(Protocol):
-    """What this module needs from a node's side of a shard."""
-
-    flusher: Flusher
-    leadership: Leadership
-    shard: Shard
-
-    def stir(self) -> None: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    clock: Clock
-    desk: Desk
-    memory: Memory
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
 
 
 class LogRepair:
     """The repair of one node's log store."""
 
-    def __init__(self, node: Host, integrity: Integrity) -> None:
+    def __init__(self, node: NodeState[Side], desk: Desk, memory: Memory, integrity: Integrity) -> None:
         self._integrity = integrity
         self._node = node
-        self.is_under_way = False
-        """Whether damage was found, and Raft's Readies wait for the end of the repair."""
+        self._desk = desk
+        self._memory = memory
         self.began_ns = 0
         """When damage was found last."""
         self._is_replaced = True
@@ -91,7 +66,7 @@ class LogRepair:
         The store calls this from within Raft, so nothing here calls Raft: the next tick does.
         """
         node = self._node
-        self.is_under_way, self._is_replaced, self._reason = True, False, reason
+        self._node.is_repairing_log, self._is_replaced, self._reason = True, False, reason
         self.began_ns = node.clock.monotonic_ns()
         self._integrity.on_corrupt(LOG)
         starts: dict[GroupId, Position] = {}
@@ -107,7 +82,7 @@ class LogRepair:
         log.error(
             "the log of this node is damaged: %s; another node shall lead, and the log is made anew%s", reason, cut
         )
-        node.desk.timers.at(node.clock.monotonic_ns(), self.close_gaps)
+        self._desk.timers.at(node.clock.monotonic_ns(), self.close_gaps)
         return starts
 
     def on_replaced(self) -> None:
@@ -142,7 +117,7 @@ class LogRepair:
             "this node drops the entries of shard %d from %d on, since it cannot read all of them. It gives no vote,"
             " and does not count, until it has heard all others and caught up", group, first,
         )  # fmt: skip
-        self._node.memory.on_entries_dropped(group, had)
+        self._memory.on_entries_dropped(group, had)
         self._have_dropped.add(group)
         side.flusher.drop_log(first)
         if unreadable <= applied:
@@ -166,9 +141,8 @@ class LogRepair:
     def end(self) -> list[Persist]:
         """End the repair, and have other nodes lead. Return the Readies that were kept back."""
         held = [_without_acknowledgements(each) if each.group in self._have_dropped else each for each in self._held]
-        self.is_under_way, self._held, self._have_dropped = False, [], set()
-        node = self._node
-        node.desk.timers.at(node.clock.monotonic_ns(), self._give_up)
+        self._node.is_repairing_log, self._held, self._have_dropped = False, [], set()
+        self._desk.timers.at(self._node.clock.monotonic_ns(), self._give_up)
         return held
 
     def _give_up(self) -> None:

@@ -11,148 +11,69 @@ What this leaves out: how a link comes to be trusted (`peer_greeting`), and what
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
 from itertools import repeat
-from typing import TYPE_CHECKING, Protocol
 
 from redraft.ids import FIRST_SHARD_GROUP, NodeId, Term, group_name
+from redraft.node.base.state import NodeState
+from redraft.node.clients.pubsub import Channels
+from redraft.node.loop.quiescence import Resting
+from redraft.node.migration.payload_elision import Abridging
+from redraft.node.peers.amnesia import Memory
+from redraft.node.peers.bootstrap import Founding
+from redraft.node.peers.clock_offsets import WallClocks
+from redraft.node.peers.fencing import Door
+from redraft.node.peers.inbound import InboundLinks
+from redraft.node.peers.metadata_proposals import ConfigChanges
+from redraft.node.shards.context import Side
+from redraft.node.stats.recorder import Observer
 from redraft.node.transport.clock_messages import ShardWords
 from redraft.node.transport.framing import FrameError
-from redraft.node.transport.outbox import Frame, ReadIndex, refusal
+from redraft.node.transport.liveness import Liveness
+from redraft.node.transport.outbox import Frame, Peers, ReadIndex, refusal
+from redraft.node.transport.watermarks import Standing
 from redraft.raft.errors import DivergedError
+from redraft.raft.member import RaftNode
 from redraft.raft.messages import AnyMessage, Heartbeat, HeartbeatReply, InstallSnapshot, tells_of_waking
 
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.common.clock import Clock
-    from redraft.common.log_throttle import Often
-    from redraft.ids import Index
-    from redraft.node.clients.pubsub import Channels
-    from redraft.node.clients.registry import Desk
-    from redraft.node.clients.session import Session
-    from redraft.node.forwarding.forwarder import Forwarding
-    from redraft.node.forwarding.read_index import Reads
-    from redraft.node.forwarding.request_handler import Guests
-    from redraft.node.loop.quiescence import Resting
-    from redraft.node.migration.payload_elision import Abridging
-    from redraft.node.peers.amnesia import Memory
-    from redraft.node.peers.bootstrap import Founding
-    from redraft.node.peers.clock_offsets import WallClocks
-    from redraft.node.peers.fencing import Door
-    from redraft.node.peers.inbound import IncomingLink, PulseLink
-    from redraft.node.peers.metadata_proposals import ConfigChanges
-    from redraft.node.replica.eviction import Evictor
-    from redraft.node.replica.flusher import Flusher
-    from redraft.node.replica.leadership import Leadership
-    from redraft.node.replica.shard_clock import Clocks
-    from redraft.node.stats.recorder import Observer
-    from redraft.node.transport.link_state import Link
-    from redraft.node.transport.liveness import Liveness
-    from redraft.node.transport.outbox import Peers
-    from redraft.node.transport.watermarks import Standing
-    from redraft.raft.member import RaftNode
-    from redraft.shard.shard import Shard
-
 log = logging.getLogger("redraft.node")
-
-
-class Hears(Protocol):
-    """A shard's replica at this node."""
-
-    is_deaf: bool
-
-
-class Side(Protocol):
-    """What this module needs from a node's side of a shard."""
-
-    clocks: Clocks
-    evictor: Evictor
-    flusher: Flusher
-    forwarding: Forwarding
-    guests: Guests
-    leadership: Leadership
-    prepared_snapshot: Index | None
-    reads: Reads
-    rests: bool
-    shard: Shard
-
-    @property
-    def replica(self) -> Hears: ...
-
-    def stir(self) -> None: ...
-
-    def visit(self) -> None: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    abridging: Abridging
-    clock: Clock
-    changes: ConfigChanges
-    channels: Channels
-    config: ConfigGroup
-    desk: Desk
-    door: Door
-    founding: Founding
-    liveness: Liveness
-    memory: Memory
-    observer: Observer
-    often: Often
-    peers: Peers
-    resting: Resting
-    wall_clocks: WallClocks
-
-    @property
-    def awake(self) -> Sequence[Side]: ...
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
-
-    @property
-    def visited(self) -> Sequence[Side]: ...
-
-    @property
-    def id(self) -> NodeId: ...
 
 
 class Incoming:
     """The links from other nodes to one node."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(
+        self,
+        node: NodeState[Side],
+        abridging: Abridging,
+        changes: ConfigChanges,
+        channels: Channels,
+        door: Door,
+        founding: Founding,
+        inbound: InboundLinks,
+        liveness: Liveness,
+        memory: Memory,
+        observer: Observer,
+        peers: Peers,
+        resting: Resting,
+        wall_clocks: WallClocks,
+    ) -> None:
         self._node = node
-        self._sessions: dict[NodeId, Session] = {}
-        """The session of each node's newest link."""
-        self._links: dict[NodeId, IncomingLink] = {}
-        """Each node's newest link."""
-        self._pulses: dict[NodeId, Session] = {}
-        """The session of each node's pulse."""
+        self._abridging = abridging
+        self._changes = changes
+        self._channels = channels
+        self._door = door
+        self._founding = founding
+        self._inbound = inbound
+        self._liveness = liveness
+        self._memory = memory
+        self._observer = observer
+        self._peers = peers
+        self._resting = resting
+        self._wall_clocks = wall_clocks
         self._early: dict[NodeId, Standing] = {}
         """What nodes have told about themselves before this one took part in its cluster."""
         self._leads: dict[int, tuple[NodeId, Term]] = {}
         """The last announced leader and term of each shard that this node does not hold. Its side may not exist yet."""
-
-    def accept(self, session: Session, link: IncomingLink) -> None:
-        """Another node has proved who it is: frames come from now on. An earlier link of it is of no use any more."""
-        self.cut([link.peer])
-        self._node.wall_clocks.forget(link.peer)
-        self._node.resting.on_link_opened(link.peer)
-        session.link = self._links[link.peer] = link
-        self._sessions[link.peer] = session
-        log.debug("node %d has a link to here", link.peer)
-
-    def accept_pulse(self, session: Session, link: PulseLink) -> None:
-        """Another node's pulse comes from now on, and from no earlier connection."""
-        earlier = self._pulses.get(link.peer)
-        if earlier is not None:
-            earlier.killed = True
-            self._node.desk.outgoing[earlier] = None
-        session.link = link
-        self._pulses[link.peer] = session
-
-    def pulses_from(self) -> list[NodeId]:
-        """The nodes whose pulse has a connection to here."""
-        return list(self._pulses)
 
     def tell_leader(self, side: Side) -> None:
         """A side was made: tell its member who leads the shard, if this node has none of its data."""
@@ -160,101 +81,52 @@ class Incoming:
         if known is not None and raft.conf.is_unknown:
             raft.hear_of_leader(*known)
 
-    def linked_sessions(self) -> list[Session]:
-        """The sessions of all links and pulses."""
-        return [*self._sessions.values(), *self._pulses.values()]
-
-    def linked_from(self) -> list[NodeId]:
-        """The nodes that have a link to here."""
-        return list(self._sessions)
-
-    def linked_since_ms(self) -> dict[NodeId, int]:
-        """When each node's link to here was opened, on the monotonic clock."""
-        return {peer: session.connected_ms for peer, session in self._sessions.items()}
-
-    def link_of(self, peer: NodeId) -> IncomingLink | None:
-        """The link of a node to here, if it has one."""
-        return self._links.get(peer)
-
-    def cut(self, peers: list[NodeId]) -> None:
-        """End the links from some nodes."""
-        for peer in peers:
-            session = self._sessions.get(peer)
-            if session is not None and session.link is not None:
-                session.link.close()
-                session.killed = True
-                self._node.desk.outgoing[session] = None
-
-    def on_pulse_lost(self, link: PulseLink) -> None:
-        """A node's pulse has stopped: its silence counts from now on."""
-        session = self._pulses.get(link.peer)
-        if session is not None and session.link is link:
-            del self._pulses[link.peer]
-
-    def on_lost(self, link: IncomingLink) -> None:
-        """No more comes over a link."""
-        session = self._sessions.get(link.peer)
-        if session is not None and session.link is link:
-            del self._sessions[link.peer]
-            del self._links[link.peer]
-            self.on_peer_lost(link.peer)
-            self._node.door.on_lost(link.peer)
-
     def on_peer_lost(self, peer: NodeId) -> None:
         """The link from a node is lost: what it has sent, including answers, may never arrive."""
-        self._node.peers.unheard.add(peer)
-        self._node.resting.on_link_lost(peer)
-        self._node.liveness.on_drained(peer)
-        self._node.observer.elsewhere.on_lost(peer)
+        self._peers.unheard.add(peer)
+        self._resting.on_link_lost(peer)
+        self._liveness.on_drained(peer)
+        self._observer.elsewhere.on_lost(peer)
         for side in self._node.sides:
             side.guests.on_link_lost(peer)
             side.forwarding.on_lost(peer)
             side.reads.on_lost(peer)
 
-    def receive(self, session: Session, link: Link, data: bytes) -> None:
-        """Take bytes from a link. A link that sends a malformed frame is cut, and that is logged."""
-        try:
-            link.receive(data)
-        except FrameError as error:
-            self._node.often.warning(log, link.peer, "the link of node %d is cut: %s", link.peer, error)
-            session.killed = True
-            self._node.desk.outgoing[session] = None
-
     def receive_frame(self, sender: NodeId, frame: Frame) -> None:
         """A frame has come over a link on which `sender` has proved who it is. Raises FrameError, DivergedError."""
         node, is_late = self._node, False
-        node.peers.unheard.discard(sender)
+        self._peers.unheard.discard(sender)
         if frame.busy:
-            node.peers.busy[sender] = frame.busy
-        elif node.peers.busy:
-            node.peers.busy.pop(sender, None)
+            self._peers.busy[sender] = frame.busy
+        elif self._peers.busy:
+            self._peers.busy.pop(sender, None)
         if frame.is_abridged:
-            frame = node.abridging.restore(frame)
+            frame = self._abridging.restore(frame)
         words = None
         if frame.clocks is not None:
             words = ShardWords(frame.clocks)
-            node.wall_clocks.on_word(sender, frame.clocks)
-            link = self._links.get(sender)
+            self._wall_clocks.on_word(sender, frame.clocks)
+            link = self._inbound.link_of(sender)
             is_late = link is not None and bool(link.run_id) and not link.is_fresh(node.clock.monotonic_ns())
             for side in node.awake:
                 side.clocks.on_word(words[side.shard.group], is_late=is_late)
         if not frame.busy:  # BUSY replies must not keep a blocked leader in office
-            node.liveness.on_frame(sender)
-        node.resting.on_frame(sender)
-        if node.founding.under_way and frame.standings:
-            node.founding.on_gone(frame.standings[-1].gone)
-        if node.founding.under_way:
+            self._liveness.on_frame(sender)
+        self._resting.on_frame(sender)
+        if self._founding.under_way and frame.standings:
+            self._founding.on_gone(frame.standings[-1].gone)
+        if self._founding.under_way:
             self._early.update((sender, standing) for standing in frame.standings)
         else:
             # Standings go before their senders' Raft messages, which do not say from which life of a node they come.
             while self._early:
-                node.memory.on_standing(*self._early.popitem())
+                self._memory.on_standing(*self._early.popitem())
             for standing in frame.standings:
-                node.memory.on_standing(sender, standing)
+                self._memory.on_standing(sender, standing)
         for group, message in frame.raft:
             if message.sender != sender or message.to != node.id:
                 raise FrameError("a message that is not from here, or not for this node")
-            if not node.founding.under_way:
+            if not self._founding.under_way:
                 self._step_group(group, message, frame.table_version)
         if words is not None:
             for side in node.awake:
@@ -262,20 +134,20 @@ class Incoming:
                     side.clocks.on_leader_word(words[side.shard.group], is_late=is_late)
         for group_led, term in frame.leads:
             self._on_lead(sender, group_led, term)
-        node.door.on_frame(sender, frame)
+        self._door.on_frame(sender, frame)
         for proposal in frame.proposals:
-            node.changes.on_proposal(sender, proposal)
+            self._changes.on_proposal(sender, proposal)
         if frame.raft or frame.leads:
             for side in node.visited:
                 side.leadership.follow()
         # Before requests and answers: what these cause to be published follows the frame's messages.
         for published in frame.published:
-            node.channels.order.on_published(sender, published)
+            self._channels.order.on_published(sender, published)
         for word in frame.slow:
-            node.observer.elsewhere.on_word(sender, word)
+            self._observer.elsewhere.on_word(sender, word)
         self._take_shards_part(sender, frame)
         if frame.slow:
-            node.observer.elsewhere.finish()
+            self._observer.elsewhere.finish()
 
     def _on_lead(self, leader: NodeId, group: int, term: Term) -> None:
         """Another node says that it leads a shard which this one should not hold. That may be no news (an older version
@@ -301,7 +173,7 @@ class Incoming:
 
     def _take_shards_part(self, sender: NodeId, frame: Frame) -> None:
         """Hand a frame's requests and answers to their shards' sides. A request for an unknown shard is refused."""
-        peers, side_of = self._node.peers, self._side_of
+        peers, side_of = self._peers, self._side_of
         for request in frame.requests:
             if (side := side_of(request.group)) is not None:
                 side.guests.on_request(sender, request)
@@ -349,7 +221,7 @@ class Incoming:
             raise FrameError("a snapshot of the config group, which has none")
         else:
             if node.config.raft.rests and not node.config.raft.has_heard(message):
-                node.resting.config.stir()
+                self._resting.config.stir()
             _step(node.config.raft, group, message)
 
 

@@ -32,30 +32,22 @@ The file is long because when a group may rest and when it must wake both depend
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import Protocol
 
 from redraft.ids import NO_NODE, NodeId
+from redraft.keyspace.database import Database
 from redraft.levels import ALL_RESTING, RESTING
-from redraft.node.peers.fencing import BEAT_MS
+from redraft.node.base.state import NodeState
+from redraft.node.base.timers import Timer
+from redraft.node.clients.registry import Desk
+from redraft.node.peers.bootstrap import Founding
+from redraft.node.peers.clock_offsets import WallClocks
+from redraft.node.peers.fencing import BEAT_MS, Door
+from redraft.node.peers.metadata_proposals import ConfigChanges
 from redraft.node.replica.memory_quota import RESERVE
-
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.common.clock import Clock
-    from redraft.config.settings import Settings
-    from redraft.keyspace.database import Database
-    from redraft.node.base.timers import Timer
-    from redraft.node.clients.registry import Desk
-    from redraft.node.loop.shutdown import ShutdownRequest
-    from redraft.node.peers.bootstrap import Founding
-    from redraft.node.peers.clock_offsets import WallClocks
-    from redraft.node.peers.fencing import Door
-    from redraft.node.peers.metadata_proposals import ConfigChanges
-    from redraft.node.replica.memory_quota import Room
-    from redraft.node.replica.shard_clock import Clocks
-    from redraft.node.transport.liveness import Liveness
-    from redraft.raft.member import RaftNode
-    from redraft.shard.shard import Shard
+from redraft.node.shards.context import Side
+from redraft.node.transport.liveness import Liveness
+from redraft.raft.member import RaftNode
 
 IDLE_TICKS = 40
 """Raft ticks without work after which a shard may rest, and the node sleep."""
@@ -74,41 +66,6 @@ ALONE_MS = 1000
 """How long the only node of a cluster sleeps, once it has been idle for `IDLE_TICKS`."""
 
 
-class Work(Protocol):
-    """Knows whether another tick should follow at once."""
-
-    def wants_tick(self) -> bool: ...
-
-
-class Hears(Protocol):
-    """Knows how long a shard's leader has been silent, and whether reads wait for it."""
-
-    def on_alive(self, silent_ms: int) -> None: ...
-
-    def needs_ticks(self) -> bool: ...
-
-
-class Asks(Protocol):
-    """Passes on what this node cannot execute."""
-
-    @property
-    def is_idle(self) -> bool: ...
-
-    def needs_ticks(self) -> bool: ...
-
-
-class Leads(Protocol):
-    """Knows whether the lead of a shard is being handed over."""
-
-    def hands_over(self) -> bool: ...
-
-
-class Ticks(Protocol):
-    """Raft's clock, which may sleep."""
-
-    def wake(self) -> None: ...
-
-
 class Sleeper(Protocol):
     """What rests and wakes with a group's member: a side, or `ConfigRest`."""
 
@@ -120,67 +77,12 @@ class Sleeper(Protocol):
     def rise(self, silent_ticks: int) -> None: ...
 
 
-class Side(Sleeper, Protocol):
-    """What this module needs from a node's side of a shard."""
-
-    idle_ticks: int
-    place: int
-    rests: bool
-    room: Room
-    settings: Settings
-    shard: Shard
-    clocks: Clocks
-
-    @property
-    def forwarding(self) -> Asks: ...
-
-    @property
-    def leadership(self) -> Leads: ...
-
-    @property
-    def reads(self) -> Hears: ...
-
-    @property
-    def replica(self) -> Work: ...
-
-    def evictable_bytes(self) -> int: ...
-
-
-_Side = TypeVar("_Side", bound=Side)
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    changes: ConfigChanges
-    clock: Clock
-    config: ConfigGroup
-    desk: Desk
-    door: Door
-    founding: Founding
-    liveness: Liveness
-    room: Room
-    settings: Settings
-    shutdown_requested: ShutdownRequest | None
-    wall_clocks: WallClocks
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
-
-    @property
-    def awake(self) -> Sequence[Side]: ...
-
-    @property
-    def raft_clock(self) -> Ticks: ...
-
-    def monotonic_ms(self) -> int: ...
-
-
 class ConfigRest:
     """The rest of the config group, which has no side."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[Side], door: Door) -> None:
         self._node = node
+        self._door = door
         self.woke_at = 0
         """The Raft tick in which it was last woken."""
 
@@ -195,19 +97,34 @@ class ConfigRest:
 
     def rise(self, silent_ticks: int) -> None:
         """Rest no more; from the leader's node nothing has come for `silent_ticks`."""
-        self._node.raft_clock.wake()  # the ticks that the node has slept through belong to the rest
-        self.woke_at = self._node.door.now
+        self._node.group_waking.emit()  # the ticks that the node has slept through belong to the rest
+        self.woke_at = self._door.now
         self._node.config.raft.wake(self._node.monotonic_ms(), 0, silent_ticks)
 
 
 class Resting:
     """The shards of one node that rest, and those that do not."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(
+        self,
+        node: NodeState[Side],
+        changes: ConfigChanges,
+        desk: Desk,
+        door: Door,
+        founding: Founding,
+        liveness: Liveness,
+        wall_clocks: WallClocks,
+    ) -> None:
         self._node = node
+        self._changes = changes
+        self._desk = desk
+        self._door = door
+        self._founding = founding
+        self._liveness = liveness
+        self._wall_clocks = wall_clocks
         self.patience_ticks, self.first_patience_ticks = IDLE_TICKS, FIRST_IDLE_TICKS
         self.many_awake = MANY_AWAKE
-        self.config = ConfigRest(node)
+        self.config = ConfigRest(node, door)
         self._ticks = 0
         self._rest_began_at: dict[int, int] = {}
         """When each further shard that rests began to, in ticks."""
@@ -232,7 +149,7 @@ class Resting:
         self._look_at_config()
         return begun > 0
 
-    def whose_turn(self, awake: Sequence[_Side]) -> Sequence[_Side]:
+    def whose_turn(self, awake: Sequence[Side]) -> Sequence[Side]:
         """The sides whose clocks, standings and timeouts this Raft tick looks after: all that are awake, unless these
         are many. A tick that did so for a thousand would leave no time for their messages, just when all of them have
         lost their leader. Raft's own ticks never wait for a turn."""
@@ -258,7 +175,7 @@ class Resting:
             and side.idle_ticks > patience_ticks
             and raft.may_rest(self._absent_from(raft))
             and not side.shard.keyspace.waiters.by_token
-            and not (_has_work(side, SOON_MS) or (is_full and side.evictable_bytes()))
+            and not (self._has_work(side, SOON_MS) or (is_full and side.room.evictable_bytes()))
         ):
             raft.rest()
         return side.rests
@@ -282,7 +199,7 @@ class Resting:
         elif (
             node.sides[0].rests
             and not raft.rests
-            and node.door.now - self.config.woke_at > self.patience_ticks
+            and self._door.now - self.config.woke_at > self.patience_ticks
             and raft.may_rest(self._absent_from(raft))
         ):
             raft.rest()
@@ -297,9 +214,9 @@ class Resting:
         """Behind `tick`, when no side that rests is in `Node.awake` any more: wake those that must not rest."""
         node = self._node
         for side in node.sides if self._is_full() else ():
-            if side.rests and side.shard.raft.leader is not None and side.evictable_bytes():
+            if side.rests and side.shard.raft.leader is not None and side.room.evictable_bytes():
                 side.stir()
-        for side in node.sides[1:] if node.wall_clocks.is_wrong else ():
+        for side in node.sides[1:] if self._wall_clocks.is_wrong else ():
             if side.shard.raft.leader is not None and not side.shard.raft.is_alone:
                 side.stir()  # it is to hand over, which it finds out only while it is awake (`clocks`)
         self._listen()
@@ -335,17 +252,17 @@ class Resting:
         raft, table = side.shard.raft, node.config.table
         if (side.idle_ticks <= self.patience_ticks and not raft.is_alone) or (raft.rests and not side.rests):
             return 1
-        if node.founding.under_way or node.shutdown_requested is not None or node.changes.pending():
+        if self._founding.under_way or node.shutdown_requested is not None or self._changes.pending():
             return 1
         if table.moves or table.recovery:
             return 1
-        if raft.leader is not None and _has_work(side, BEAT_MS):
+        if raft.leader is not None and self._has_work(side, BEAT_MS):
             return 1
-        if any(node.liveness.excuses(each.leader_id) for each in (raft, node.config.raft)):
+        if any(self._liveness.excuses(each.leader_id) for each in (raft, node.config.raft)):
             return 1  # for how long that goes on is counted in ticks (`liveness`)
-        due = min(part.ticks_to_due() for part in (raft, node.config.raft, node.door))
+        due = min(part.ticks_to_due() for part in (raft, node.config.raft, self._door))
         is_lonely = raft.is_alone and len(table.nodes) == 1 and side.idle_ticks > self.patience_ticks
-        if is_lonely and due > 1 and not _has_work(side, ALONE_MS):
+        if is_lonely and due > 1 and not self._has_work(side, ALONE_MS):
             return max(due, ALONE_MS // node.settings.heartbeat_interval)
         if heard := [heard for peer, heard in self._heard_at.items() if peer not in self._silent]:
             due = min(due, min(heard) + self._patience_ticks() + 1 - self._ticks)  # those that rest are to wake in time
@@ -359,23 +276,23 @@ class Resting:
         """Whether keys may soon have to go to make room. They go from all shards alike, so a shard with keys stays
         awake."""
         limit = self._node.settings.maxmemory
-        return limit > 0 and self._node.room.used_bytes()[0] > limit - limit // RESERVE
+        return limit > 0 and self._node.sides[0].room.used_bytes()[0] > limit - limit // RESERVE
 
     def _begin(self, side: Side) -> None:
         side.rests = True
         if side.place:  # else ticks go on
-            self._node.liveness.on_rest(side.shard.group)
+            self._liveness.on_rest(side.shard.group)
             self._rest_began_at[side.shard.group] = self._ticks
-        due_ms = [database.due[0][0] for database in _reaped(side) if database.due]
+        due_ms = [database.due[0][0] for database in self._reaped(side) if database.due]
         if due_ms and side.shard.raft.leader is not None:
             left_ms = max(0, min(due_ms) - side.clocks.now_ms())
             deadline_ns = self._node.clock.monotonic_ns() + left_ms * 1_000_000
-            self._expiry_timers[side.shard.group] = self._node.desk.timers.at(deadline_ns, side.stir)
+            self._expiry_timers[side.shard.group] = self._desk.timers.at(deadline_ns, side.stir)
 
     def wake(self, side: Side, silent_ticks: int = 0) -> None:
         """A side rests no more."""
         side.rests, side.idle_ticks = False, 0
-        self._node.liveness.on_wake(side.shard.group)
+        self._liveness.on_wake(side.shard.group)
         if (timer := self._expiry_timers.pop(side.shard.group, None)) is not None:
             timer.cancel()
         ticks = self._ticks - self._rest_began_at.pop(side.shard.group, self._ticks)
@@ -388,7 +305,7 @@ class Resting:
     def follow_active_expire(self) -> None:
         """`active-expire` has changed: wake the leaders that have keys to remove, for which they may have no timer."""
         for side in self._node.sides:
-            if side.rests and side.shard.raft.leader is not None and any(each.due for each in _reaped(side)):
+            if side.rests and side.shard.raft.leader is not None and any(each.due for each in self._reaped(side)):
                 side.stir()
 
     # Other nodes.
@@ -428,7 +345,7 @@ class Resting:
         for peer, heard in self._heard_at.items():
             if self._ticks - heard <= self._patience_ticks() or peer in self._silent:
                 continue
-            if not self._node.liveness.excuses(peer):
+            if not self._liveness.excuses(peer):
                 self._silent.add(peer)
                 self._on_absent(peer)
                 for raft in (self._node.config.raft, *[side.shard.raft for side in self._node.awake]):
@@ -471,6 +388,21 @@ class Resting:
             if raft.rests and raft.leader is not None and peer in raft.leader.followers:
                 sleeper.stir()
 
+    def _reaped(self, side: Side) -> list[Database]:
+        """The parts of a shard's keyspace from which its leader removes what has expired of its own accord (`reaper`)."""
+        keyspace = side.shard.keyspace
+        return keyspace.parts() if self._node.settings.active_expire else [keyspace.receipts]
+
+    def _has_work(self, side: Side, soon_ms: int) -> bool:
+        """Whether something is under way in a shard that is led here, or a key's time is over that soon."""
+        by_ms = side.clocks.now_ms() + soon_ms
+        return (
+            side.shard.has_writes()
+            or side.replica.wants_tick()
+            or side.room.over_bytes > 0
+            or any(database.is_due(by_ms) for database in self._reaped(side))
+        )
+
 
 def _follows(raft: RaftNode, peers: Collection[NodeId]) -> bool:
     """Whether a member's leader is one of some nodes. (One that is outside of its group follows nobody.)"""
@@ -481,20 +413,3 @@ def _needs_ticks(side: Side) -> bool:
     """Whether a client waits at a side for something that only a tick may bring. Such a side does not begin to rest,
     and whoever makes this true at one that rests must stir it."""
     return side.forwarding.needs_ticks() or side.reads.needs_ticks()
-
-
-def _reaped(side: Side) -> list[Database]:
-    """The parts of a shard's keyspace from which its leader removes what has expired of its own accord (`reaper`)."""
-    keyspace = side.shard.keyspace
-    return keyspace.parts() if side.settings.active_expire else [keyspace.receipts]
-
-
-def _has_work(side: Side, soon_ms: int) -> bool:
-    """Whether something is under way in a shard that is led here, or a key's time is over that soon."""
-    by_ms = side.clocks.now_ms() + soon_ms
-    return (
-        side.shard.has_writes()
-        or side.replica.wants_tick()
-        or side.room.over_bytes > 0
-        or any(database.is_due(by_ms) for database in _reaped(side))
-    )

@@ -8,7 +8,6 @@ another node's settings differ from its own.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
 
 from msgspec import structs
 
@@ -39,21 +38,20 @@ def raft_config(settings: Settings, node: NodeId, shards: int = 1) -> RaftConfig
 class Pace:
     """The times of one node's groups."""
 
-    def __init__(self, settings: Settings, config: RaftNode, shards: Sequence[RaftNode]) -> None:
+    def __init__(self, settings: Settings, config: RaftNode) -> None:
         self._settings = settings
         self._config = config
-        self._shards = [*shards]
+        self._shards: list[RaftNode] = []
         self._logged_differences: dict[NodeId, tuple[int, int, int, int]] = {}
         """The difference of settings that was logged last for each node: both promises and both drifts."""
         for option in ("election-timeout", "heartbeat-interval", "max-clock-drift", "max-uncommitted-bytes"):
-            settings.on_change(option, self._follow)
+            settings.on_change(option, self.refresh)
 
     def add(self, shard: RaftNode) -> None:
         """There is another shard: each has a smaller part of what may be uncommitted."""
         self._shards.append(shard)
-        self._follow()
 
-    def _follow(self) -> None:
+    def refresh(self) -> None:
         """The settings have changed."""
         new = raft_config(self._settings, self._config.id, len(self._shards))
         for raft in (self._config, *self._shards):

@@ -12,17 +12,15 @@ that it has logged for other nodes' clients, since nobody else can answer those.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import NamedTuple, Protocol
+from collections.abc import Callable
 
-from redraft.common.clock import Clock
 from redraft.ids import NO_NODE
+from redraft.node.base.state import NodeState
 from redraft.node.clients.registry import Desk
-from redraft.node.clients.session import Session
 from redraft.node.replica.leadership import Leadership
+from redraft.node.shards.context import Side
 from redraft.raft.errors import RaftError
 from redraft.raft.member import RaftNode
-from redraft.shard.shard import Shard
 
 PATIENCE_MS = 2000
 """How long a hand-over may take in all."""
@@ -32,48 +30,17 @@ ANSWER_MS = 1000
 """How long it waits after that for what other nodes owe its clients, and for what it owes theirs."""
 
 
-class Owes(Protocol):
-    """A part that owes clients answers which depend on other nodes."""
-
-    def give_up(self) -> None:
-        """The node stops, and waits for them no more: say that the outcome is not known."""
-
-
-class Repairs(Protocol):
-    """Repairs a damaged log store; no write is answered meanwhile."""
-
-    is_under_way: bool
-
-
-class Side(Protocol):
-    """What this module needs from a node's side of a shard."""
-
-    leadership: Leadership
-    shard: Shard
-
-    @property
-    def log_repair(self) -> Repairs: ...
-
-    @property
-    def replica(self) -> Owes: ...
-
-    @property
-    def blocking(self) -> Owes: ...
-
-    @property
-    def forwarding(self) -> Owes: ...
-
-
 class Stopping:
     """The orderly shutdown of one node."""
 
-    def __init__(self, desk: Desk, clock: Clock, config: RaftNode, sides: Sequence[Side]) -> None:
+    def __init__(self, node: NodeState[Side], desk: Desk) -> None:
         self.on_last_input: Callable[[], None] = lambda: None
         """Called when nothing more shall be read from clients."""
         self._desk = desk
-        self._clock = clock
-        self._sides = sides
-        self._config = config
+        self._node = node
+        self._clock = node.clock
+        self._sides = node.sides
+        self._config = node.config.raft
         self._give_up_ns = 0
         self._linger_until_ns = 0
         self._answer_until_ns = 0
@@ -81,7 +48,7 @@ class Stopping:
     def may_stop(self) -> bool:
         """Whether the node can stop now; to be asked at every tick once it shall."""
         if all(side.shard.raft.is_alone for side in self._sides):
-            return not self._sides[0].log_repair.is_under_way  # its clients are answered when the repair has ended
+            return not self._node.is_repairing_log  # its clients are answered when the repair has ended
         now_ns = self._clock.monotonic_ns()
         if not self._give_up_ns:
             self._give_up_ns = now_ns + PATIENCE_MS * 1_000_000
@@ -127,10 +94,3 @@ class Stopping:
         except RaftError:
             return False
         return True
-
-
-class ShutdownRequest(NamedTuple):
-    """SHUTDOWN was asked for."""
-
-    flush: bool
-    session: Session | None

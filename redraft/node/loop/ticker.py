@@ -13,36 +13,32 @@ Invariant: the ticks counted since a message was read exceed the time that has p
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Callable
 
+from redraft.node.base.state import NodeState
+from redraft.node.loop.quiescence import Resting
+from redraft.node.shards.context import Side
 from redraft.node.transport.keepalive import ASLEEP_INTERVALS
-
-if TYPE_CHECKING:
-    from redraft.common.clock import Clock
-    from redraft.config.settings import Settings
-    from redraft.node.loop.quiescence import Resting
-    from redraft.node.transport.liveness import Liveness
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    clock: Clock
-    liveness: Liveness
-    resting: Resting
-    settings: Settings
-
-    def raft_tick(self) -> None: ...
-
-    def skip_raft_ticks(self, ticks: int) -> None: ...
+from redraft.node.transport.liveness import Liveness
 
 
 class RaftClock:
     """Raft's clock at one node. Whoever runs the node calls `tick` when `next_ns` has come and all was read that other
     nodes have sent, and `sleep` when nothing is left to do."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(
+        self,
+        node: NodeState[Side],
+        liveness: Liveness,
+        raft_tick: Callable[[], None],
+        resting: Resting,
+        skip_raft_ticks: Callable[[int], None],
+    ) -> None:
         self._node = node
+        self._liveness = liveness
+        self._raft_tick = raft_tick
+        self._resting = resting
+        self._skip_raft_ticks = skip_raft_ticks
         self._ticked_ns = node.clock.monotonic_ns()
         """When the last tick was."""
         self._ahead = 1
@@ -58,7 +54,7 @@ class RaftClock:
     def tick(self) -> None:
         """Take a tick. However long it lasts, half an interval is left for other work before the next."""
         began_ns = self._node.clock.monotonic_ns()
-        self._node.raft_tick()
+        self._raft_tick()
         self._ticked_ns = max(began_ns, self._node.clock.monotonic_ns() - self._tick_ns // 2)
         self._ahead = 1
         self.next_ns = self._ticked_ns + self._tick_ns
@@ -67,14 +63,14 @@ class RaftClock:
         """Nothing is left to do for now: see which tick is the next that must be taken."""
         node = self._node
         tick_ns = node.settings.heartbeat_interval * 1_000_000
-        self._ahead = ahead = node.resting.ticks_to_due()
+        self._ahead = ahead = self._resting.ticks_to_due()
         if ahead > 1:
             self._sleeps = True
             # What was read just now may be later than the tick that is due by now: that is not made up for.
             self._ticked_ns = max(self._ticked_ns, node.clock.monotonic_ns() - tick_ns)
             # Its pulse reports it as held up if it has not woken by then. Heartbeats, if there are any, wake it sooner.
-            asleep = min(ahead - 1, ASLEEP_INTERVALS) if node.resting.has_heartbeats() else ahead - 1
-            node.liveness.expect_progress(self._ticked_ns + asleep * tick_ns)
+            asleep = min(ahead - 1, ASLEEP_INTERVALS) if self._resting.has_heartbeats() else ahead - 1
+            self._liveness.expect_progress(self._ticked_ns + asleep * tick_ns)
         self.next_ns = self._ticked_ns + ahead * tick_ns
 
     def wake(self) -> None:
@@ -83,7 +79,7 @@ class RaftClock:
             return
         self._sleeps = False
         now_ns, tick_ns = self._node.clock.monotonic_ns(), self._tick_ns
-        self._node.liveness.expect_progress(now_ns)
+        self._liveness.expect_progress(now_ns)
         passed = min((now_ns - self._ticked_ns) // tick_ns, self._ahead - 1)
         if passed == self._ahead - 1 and now_ns < self.next_ns:
             # It would be woken again within a tick: so the last one is taken, and what that says leaves with the rest.
@@ -91,4 +87,4 @@ class RaftClock:
             self.next_ns -= tick_ns
         if passed > 0:
             self._ticked_ns += passed * tick_ns
-            self._node.skip_raft_ticks(passed)
+            self._skip_raft_ticks(passed)

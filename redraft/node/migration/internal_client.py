@@ -10,27 +10,19 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from collections.abc import Callable, Generator, Sequence
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from collections.abc import Callable, Generator
+from typing import NamedTuple
 
 from redraft.ids import GroupId, Term
 from redraft.node.base.slot_map import place_of
+from redraft.node.base.state import NodeState
+from redraft.node.clients.registry import Desk
 from redraft.node.clients.session import Session
 from redraft.node.dispatch.forward_request import ForwardedRequest
-from redraft.node.forwarding.forwarder import add_internal
-from redraft.node.forwarding.request_handler import NO_LIMITS
+from redraft.node.replica.proxy_sessions import NO_LIMITS
+from redraft.node.shards.context import Side
 from redraft.resp.encoder import ENCODED_OK, encode
 from redraft.resp.parser import RequestParser, pack_large
-
-if TYPE_CHECKING:
-    from redraft.commands.table import CommandTable
-    from redraft.common.clock import Clock
-    from redraft.node.clients.registry import Desk
-    from redraft.node.forwarding.forwarder import Forwarding
-    from redraft.node.replica.blocking import Blocking
-    from redraft.node.replica.memory_quota import Room
-    from redraft.node.replica.shard_clock import Clocks
-    from redraft.shard.shard import Shard
 
 log = logging.getLogger("redraft.cluster")
 
@@ -40,31 +32,6 @@ MOST_UNANSWERED = 6
 
 class FailedError(Exception):
     """A talk was broken off; the logs show how far it got."""
-
-
-class Side(Protocol):
-    """What this module needs from a node's side of a shard."""
-
-    blocking: Blocking
-    clocks: Clocks
-    forwarding: Forwarding
-    governs: bool
-    room: Room
-    shard: Shard
-    table: CommandTable
-
-    def stir(self) -> None: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    clock: Clock
-    desk: Desk
-    steady_ms: int
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
 
 
 class Said(NamedTuple):
@@ -86,17 +53,18 @@ Steps = Generator[Said | None, bytes, None]
 class Line:
     """Sends internal commands to a shard's leader, one after the other."""
 
-    def __init__(self, node: Host, side: Side) -> None:
-        self._node, self._side = node, side
-        self._session = Session(node.desk.new_id(), "", "", RequestParser(NO_LIMITS), node.steady_ms)
+    def __init__(self, node: NodeState[Side], desk: Desk, side: Side) -> None:
+        self._desk = desk
+        self._side = side
+        self._session = Session(desk.new_id(), "", "", RequestParser(NO_LIMITS), node.steady_ms)
         self._session.is_guest, self._session.whole = True, self._session
-        node.desk.parts[self._session.id] = self._session
+        desk.parts[self._session.id] = self._session
 
     def say_here(self, argv: list[bytes], term: Term) -> None:
         """Put a word into the log of a shard that this node leads in a term. Raises FailedError if it does not."""
         if not leads(self._side, term):
             raise FailedError
-        add_internal(self._side, self._session, [argv])
+        self._side.forwarding.add_internal(self._session, [argv])
         self._side.stir()
 
     def say(self, argv: list[bytes]) -> None:
@@ -119,16 +87,18 @@ class Line:
 
     def close(self) -> None:
         """Say nothing more."""
-        self._node.desk.close(self._session)
-        del self._node.desk.parts[self._session.id]
+        self._desk.close(self._session)
+        del self._desk.parts[self._session.id]
 
 
 class Talk:
     """Goes through steps, as answers come."""
 
-    def __init__(self, node: Host, steps: Steps, term: Term) -> None:
+    def __init__(self, node: NodeState[Side], desk: Desk, steps: Steps, term: Term) -> None:
         """`term` is the term in which this node leads the shard that the talk is for."""
-        self._node, self._steps, self.term = node, steps, term
+        self._node = node
+        self._desk = desk
+        self._steps, self.term = steps, term
         self._free: dict[GroupId, list[Line]] = {}
         """Lines on which nothing waits for an answer."""
         self._unanswered: deque[tuple[Said, Line]] = deque()
@@ -179,7 +149,7 @@ class Talk:
         if said is None:
             return
         free = self._free.get(said.group)
-        line = free.pop() if free else Line(self._node, self._node.sides[place_of(said.group)])
+        line = free.pop() if free else Line(self._node, self._desk, self._node.sides[place_of(said.group)])
         self._unanswered.append((said, line))
         if said.term:
             line.say_here(said.argv, said.term)

@@ -15,12 +15,17 @@ from redraft.cluster.slot_moves import Moves, active
 from redraft.commands.slot_moves import MORE, pack_slots
 from redraft.ids import GroupId
 from redraft.node.base.round_robin import Rota
-from redraft.node.base.slot_map import place_of
-from redraft.node.migration.internal_client import Said, Side, Steps, Talk, leads
+from redraft.node.base.slot_map import SlotMap, place_of
+from redraft.node.base.state import NodeState
+from redraft.node.clients.registry import Desk
+from redraft.node.migration.internal_client import Said, Steps, Talk, leads
 from redraft.node.migration.pause_stats import LongPauses
-from redraft.node.migration.payload_elision import PREPARED_KEYS
-from redraft.node.migration.task import FOR_GOOD, Carrier, Host, Progress, is_sealed
+from redraft.node.migration.payload_elision import PREPARED_KEYS, Abridging
+from redraft.node.migration.task import FOR_GOOD, Carrier, Progress, is_sealed
 from redraft.node.migration.throttle import FULL_HASTE, MovePace
+from redraft.node.peers.metadata_proposals import ConfigChanges
+from redraft.node.shards.context import Side
+from redraft.node.transport.outbox import Peers
 from redraft.resp.encoder import encode
 
 if TYPE_CHECKING:
@@ -41,8 +46,21 @@ TURN_MS = 4
 class Moving:
     """One node's part in moves: it carries out those whose source it leads."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(
+        self,
+        node: NodeState[Side],
+        abridging: Abridging,
+        changes: ConfigChanges,
+        desk: Desk,
+        peers: Peers,
+        slot_map: SlotMap,
+    ) -> None:
         self._node = node
+        self._abridging = abridging
+        self._changes = changes
+        self._desk = desk
+        self._peers = peers
+        self._slot_map = slot_map
         self._talks: dict[int, Talk] = {}
         """The talks of the running moves, by move number."""
         self.progress: dict[int, Progress] = {}
@@ -86,7 +104,7 @@ class Moving:
         """A Raft tick: begin what can be begun, and leave what others lead now."""
         node = self._node
         table = node.config.table
-        node.peers.abridge_by(node.abridging.abridge if table.moves else None)
+        self._peers.abridge_by(self._abridging.abridge if table.moves else None)
         if table.recovery:
             return  # it is decided anew who owns which slots
         for number, talk in list(self._talks.items()):
@@ -122,8 +140,10 @@ class Moving:
             if progress is None:
                 progress = self.progress[number] = Progress(node.clock.monotonic_ns(), side.clocks.now_ms())
             progress.pause_us = max(progress.pause_us, pause_us)
-            carrier = Carrier(node, number, move, progress, self._pace)
-            self._talks[number] = Talk(node, carrier.steps(), carrier.term)
+            carrier = Carrier(
+                self._node, self._abridging, self._changes, self._slot_map, number, move, progress, self._pace
+            )
+            self._talks[number] = Talk(self._node, self._desk, carrier.steps(), carrier.term)
         self._clear()
         self.step()
 
@@ -131,7 +151,7 @@ class Moving:
         """Whether commands for the slots of a move wait, as far as a replica of its source knows."""
         ownership = side.shard.keyspace.ownership
         leaving = None if ownership is None else ownership.leaving.get(number)
-        return leaving is not None and not leaving.is_given and number not in self._node.slot_map.done
+        return leaving is not None and not leaving.is_given and number not in self._slot_map.done
 
     def _prepare(self, moves: Moves) -> set[GroupId]:
         """Index or count by slot some keys of the local shards whose slots move, in the order of the moves. Returns the
@@ -160,7 +180,7 @@ class Moving:
                 side.stir()
             if over and side.governs:
                 steps = _clear_steps(side.shard.group, over[0], ownership)
-                self._clearing[side.shard.group] = Talk(self._node, steps, side.shard.raft.term)
+                self._clearing[side.shard.group] = Talk(self._node, self._desk, steps, side.shard.raft.term)
 
 
 def _clear_steps(group: GroupId, number: int, ownership: Ownership) -> Steps:

@@ -19,26 +19,24 @@ Invariant: no abridged command leaves this module but in a frame that says so.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from hashlib import sha256
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple
 
 import msgspec
 from msgspec import structs
 
+from redraft.cluster.slot_moves import SlotMove
 from redraft.ids import GroupId, Index, NodeId, Term
 from redraft.keyspace import bulk
+from redraft.keyspace.keyspace import Keyspace
 from redraft.node.base.slot_map import place_of
+from redraft.node.base.state import NodeState
+from redraft.node.shards.context import Side
 from redraft.node.transport.framing import FrameError
+from redraft.node.transport.outbox import Frame, Request
 from redraft.raft.messages import AnyMessage, Append, Entry, EntryKind
 from redraft.shard.entry import HEADER_BYTES
-
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.cluster.slot_moves import SlotMove
-    from redraft.keyspace.keyspace import Keyspace
-    from redraft.node.transport.outbox import Frame, Request
-    from redraft.shard.shard import Shard
 
 _HEAD = re.compile(rb"\*8\r\n\$7\r\nREDRAFT\r\n\$4\r\nBULK\r\n(?:\$\d+\r\n-?\d+\r\n){4}\$([1-9]\d{0,9})\r\n")
 """What stands before the origin in a command that has one."""
@@ -70,25 +68,10 @@ class _Named(NamedTuple):
     """Where the next argument begins."""
 
 
-class Side(Protocol):
-    """What this module needs from a node's side of a shard."""
-
-    shard: Shard
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    config: ConfigGroup
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
-
-
 class Abridging:
     """Leaves keys out of one node's frames, and puts them back into those of others."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[Side]) -> None:
         self._node = node
         self._sent: dict[tuple[NodeId, int], tuple[Term, Index]] = {}
         """The last abridged entry that was sent, by receiver and shard."""

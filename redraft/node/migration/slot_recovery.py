@@ -18,55 +18,41 @@ Only the ownership of slots is settled; no keys are copied between shards.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Callable, Iterator, Mapping
 
 from redraft.cluster.changes import Change
 from redraft.cluster.records import Recovery
 from redraft.cluster.slot_moves import Settle, Settled
 from redraft.commands.slot_moves import pack_slots
+from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT, GroupId
 from redraft.keyspace.ownership import Ownership
 from redraft.levels import SETTLING
-from redraft.node.migration.internal_client import Said, Side, Steps, Talk, expect
+from redraft.node.base.state import NodeState
+from redraft.node.clients.registry import Desk
+from redraft.node.migration.internal_client import Said, Steps, Talk, expect
+from redraft.node.peers.metadata_proposals import ConfigChanges
+from redraft.node.shards.context import Side
 from redraft.slots import SlotRanges, in_ranges, ranges_of
-
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.common.clock import Clock
-    from redraft.errors import CommandError
-    from redraft.node.clients.registry import Desk
-    from redraft.node.peers.metadata_proposals import ConfigChanges
 
 Claim = tuple[()] | tuple[int, int]
 """How good a shard's claim to slots is: the higher one wins."""
 
 
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    changes: ConfigChanges
-    clock: Clock
-    config: ConfigGroup
-    desk: Desk
-    steady_ms: int
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
-
-
 class Settling:
     """One node's part in putting its shards in order."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[Side], changes: ConfigChanges, desk: Desk) -> None:
         self._node = node
+        self._changes = changes
+        self._desk = desk
         self._talk: Talk | None = None
 
     def tick(self) -> None:
         """A Raft tick: do the next step, where there was a recovery."""
         node = self._node
         table = node.config.table
-        if not table.recovery or node.changes.pending() or table.level < SETTLING:
+        if not table.recovery or self._changes.pending() or table.level < SETTLING:
             return
         if len(node.sides) < len(table.shards) or not all(side.governs for side in node.sides):
             return
@@ -75,7 +61,7 @@ class Settling:
             if self._talk.is_over:
                 self._talk = None
         elif table.recovery is Recovery.DECIDED:
-            self._talk = Talk(node, self._steps(), node.sides[0].shard.raft.term)
+            self._talk = Talk(self._node, self._desk, self._steps(), node.sides[0].shard.raft.term)
             self._talk.step()
         elif table.last_move or self._differs():
             self._ask(self._decision())
@@ -127,7 +113,7 @@ class Settling:
         def on_decided(error: CommandError | None) -> None:
             """If it was not made, the next tick asks again."""
 
-        self._node.changes.ask(change, on_decided)
+        self._changes.ask(change, on_decided)
 
 
 def owners(

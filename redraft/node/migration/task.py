@@ -36,36 +36,30 @@ The file is long because each step of a move must know how to go on after a fail
 from __future__ import annotations
 
 import logging
-from collections.abc import Generator, Iterable, Iterator, Sequence, Sized
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Generator, Iterable, Iterator, Sized
 
 from redraft.cluster.slot_moves import EndMove, SlotMove
 from redraft.commands import errors
 from redraft.commands.slot_moves import DECLINED, MISSED, MORE, OWNED, pack_slots
+from redraft.errors import CommandError
 from redraft.ids import GroupId
 from redraft.keyspace import bulk, library
 from redraft.keyspace.bulk import MORE_OF_IT, RECEIPTS, Bulk, Recipe
+from redraft.keyspace.database import Database
 from redraft.keyspace.ownership import STALE
+from redraft.keyspace.usage import KeyspaceUses
 from redraft.levels import BULKS, CHECKPOINTS, PORTIONS, USAGE_HISTORY
 from redraft.node.base.slot_map import SlotMap, place_of
+from redraft.node.base.state import NodeState
 from redraft.node.migration.chunks import Copy, parts
-from redraft.node.migration.internal_client import FailedError, Said, Side, Steps, expect
+from redraft.node.migration.internal_client import FailedError, Said, Steps, expect
+from redraft.node.migration.payload_elision import Abridging
 from redraft.node.migration.throttle import FULL_HASTE, MovePace
 from redraft.node.migration.usage_transfer import UsageTransfer
+from redraft.node.peers.metadata_proposals import ConfigChanges
+from redraft.node.shards.context import Side
 from redraft.resp.encoder import encode
 from redraft.slots import in_ranges, key_slot
-
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.common.clock import Clock
-    from redraft.config.settings import Settings
-    from redraft.errors import CommandError
-    from redraft.keyspace.database import Database
-    from redraft.keyspace.usage import KeyspaceUses
-    from redraft.node.clients.registry import Desk
-    from redraft.node.migration.payload_elision import Abridging
-    from redraft.node.peers.metadata_proposals import ConfigChanges
-    from redraft.node.transport.outbox import Peers
 
 log = logging.getLogger("redraft.cluster")
 
@@ -89,28 +83,6 @@ CLOSE_MS = 1000
 REFUSALS = (b"-" + errors.OUT_OF_MEMORY.encode(), b"-" + errors.NO_DISK.encode(), b"-ERR ")
 """Errors, except `STALE`, by which the destination refuses keys until an operator acts. Other errors come from a
 node that does not lead, or not yet."""
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    abridging: Abridging
-    changes: ConfigChanges
-    clock: Clock
-    config: ConfigGroup
-    desk: Desk
-    peers: Peers
-    settings: Settings
-    slot_map: SlotMap
-    steady_ms: int
-
-    @property
-    def awake(self) -> Sequence[Side]: ...
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
-
-    def follow_slots(self) -> None: ...
 
 
 class Progress:
@@ -149,9 +121,23 @@ class Progress:
 class Carrier:
     """Carries one move out, from the source's leader."""
 
-    def __init__(self, node: Host, number: int, move: SlotMove, progress: Progress, pace: MovePace) -> None:
+    def __init__(
+        self,
+        node: NodeState[Side],
+        abridging: Abridging,
+        changes: ConfigChanges,
+        slot_map: SlotMap,
+        number: int,
+        move: SlotMove,
+        progress: Progress,
+        pace: MovePace,
+    ) -> None:
         self._pace = pace
-        self._node, self._number, self._move, self.progress = node, number, move, progress
+        self._node = node
+        self._abridging = abridging
+        self._changes = changes
+        self._slot_map = slot_map
+        self._number, self._move, self.progress = number, move, progress
         self._side = node.sides[place_of(move.source)]
         self._keyspace = self._side.shard.keyspace
         self._slots = in_ranges(move.slots)
@@ -280,13 +266,13 @@ class Carrier:
     def _seal(self) -> Steps:
         """Take no more commands for the slots, and have the log say so. From then on the seal keeps them shut."""
         self._side.shard.closed |= self._slots
-        self._node.follow_slots()
+        self._node.slots_changed.emit()
         self._side.blocking.end_parted(self._slots)
         try:
             answer = yield self._here(b"SEAL", pack_slots(self._move.slots), self._began_with(self._move.source))
         finally:
             self._side.shard.closed -= self._slots
-            self._node.follow_slots()
+            self._node.slots_changed.emit()
         expect(answer)
 
     def _decline(self, attempt: int) -> Said:
@@ -382,8 +368,8 @@ class Carrier:
         answer = yield self._said_with(b"OWN", *_counts_of(last), sources, *last)
         self._last_key = last[-2] if last else b""
         expect(answer)
-        self._node.slot_map.done.add(self._number)
-        self._node.follow_slots()
+        self._slot_map.done.add(self._number)
+        self._node.slots_changed.emit()
         self.progress.pause_us = max(self.progress.pause_us, (self._node.clock.monotonic_ns() - closed_ns) // 1000)
         yield from self._give()
 
@@ -400,16 +386,14 @@ class Carrier:
         self.progress.phase = "is over"
         progress = self.progress
         figures = progress.keys, progress.size_bytes, progress.pause_us, progress.attempts
-        self._node.changes.ask(
-            EndMove(self._number, is_done, *figures, progress.began_ms, self._side.clocks.now_ms()), tell
-        )
+        self._changes.ask(EndMove(self._number, is_done, *figures, progress.began_ms, self._side.clocks.now_ms()), tell)
 
     # What is brought.
 
     def _bulk(self, recipe: Recipe, found: Bulk) -> Said:
         """A command that carries the keys of a recipe. The next ones are sent without waiting for its answer."""
         said_ms, keys, data = self._side.clocks.now_ms(), found.all_keys(), bulk.encode(found)
-        origin = self._node.abridging.name(self._move, recipe, found, data) if self._may_be_abridged() else b""
+        origin = self._abridging.name(self._move, recipe, found, data) if self._may_be_abridged() else b""
 
         def hear(answer: bytes) -> None:
             self._last_key = keys[-1]

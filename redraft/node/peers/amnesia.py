@@ -50,8 +50,11 @@ from msgspec import structs
 
 from redraft.errors import DamagedDataError
 from redraft.ids import CONFIG_GROUP, GroupId, Index, NodeId, group_name
+from redraft.node.base.state import NodeState, ShardState
 from redraft.node.peers.amnesia_quorum import Hearing
-from redraft.node.peers.peer_watermarks import MOST_GONE, Group, Host, Others, all_groups, awake_groups, voters_of
+from redraft.node.peers.members import Members
+from redraft.node.peers.peer_watermarks import MOST_GONE, Group, Others, all_groups, awake_groups, voters_of
+from redraft.node.transport.outbox import Peers
 from redraft.node.transport.watermarks import (
     NEW,
     GroupStanding,
@@ -117,8 +120,10 @@ def _names(told: GroupStanding, node: NodeId) -> bool:
 class Memory:
     """What one node has promised, and what it has forgotten of that."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[ShardState], members: Members, peers: Peers) -> None:
         self._node = node
+        self._members = members
+        self._peers = peers
         self.token = ""
         """The token of this life of the node (see `standing`)."""
         self.born_ns = 0
@@ -127,7 +132,7 @@ class Memory:
         """Makes what the node knows about its starts durable; the server sets it."""
         self.lost: dict[GroupId, str] = {}
         """For each group in which this process has found that something was forgotten: what may be lost, in words."""
-        self.others = Others(node)
+        self.others = Others(node, members, peers)
         """What this node remembers of the others, and what it has told them."""
         self._lives = Lives()
         self._forgetful_ticks = 0
@@ -252,7 +257,7 @@ class Memory:
         self.others.tell_changes(changing, self._lives)
 
     def _tell_all(self) -> None:
-        for peer in self._node.peers.linked_to():
+        for peer in self._peers.linked_to():
             self.others.tell(peer, self._lives)
 
     # Hearing.
@@ -418,7 +423,7 @@ class Memory:
         node, standings = self._node, self.others.standings
         answers = self._answers(group)
         # This node may have forgotten who has come and gone.
-        gone = set(node.members.gone(MOST_GONE)).union(*(standings[peer].gone for peer in answers))
+        gone = set(self._members.gone(MOST_GONE)).union(*(standings[peer].gone for peer in answers))
         of_config = [told.voters for peer, told in self._answers(CONFIG_GROUP).items() if peer in answers]
         nodes = voters_of(node.config.raft).union(node.config.table.nodes, *of_config)
         return Hearing(raft, answers, is_new=self._lives.forgotten[group] == NEW, gone=gone, nodes=nodes)
@@ -503,7 +508,7 @@ class Memory:
     def _doing(self, group: GroupId) -> str:
         """What this node is doing in a group in which it has forgotten something, in words for `status`."""
         awaited = self._awaited.get(group)
-        if not awaited or self._node.members.is_heard(awaited[0]):
+        if not awaited or self._members.is_heard(awaited[0]):
             return "is catching up"
         return f"waits for node{'s' if len(awaited) > 1 else ''} {' '.join(map(str, awaited))}, which may know more"
 

@@ -17,17 +17,13 @@ What this leaves out: what follows from all that for each shard (`clocks`).
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple
 
-from redraft.ids import GroupId, NodeId
+from redraft.ids import NodeId
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.peers.members import Members
 from redraft.node.transport.clock_messages import ClockWord
 from redraft.shard.state_clock import MS, FollowedClock
-
-if TYPE_CHECKING:
-    from redraft.common.clock import Clock
-    from redraft.config.settings import Settings
-    from redraft.raft.member import RaftNode
-    from redraft.shard.shard import Shard
 
 log = logging.getLogger("redraft.node")
 
@@ -43,24 +39,6 @@ STOOD_MS = 1000
 STOOD_WORDS = 64
 """If another node's monotonic clock is far behind in so many words in a row, it has stood still: a virtual machine was
 paused."""
-
-
-class KnowsVoters(Protocol):
-    """Knows the nodes of the cluster."""
-
-    def of_all(self) -> tuple[GroupId, RaftNode]: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    clock: Clock
-    loading: bool
-    settings: Settings
-    shard: Shard
-
-    @property
-    def members(self) -> KnowsVoters: ...
 
 
 class Span(NamedTuple):
@@ -113,8 +91,9 @@ class PeerClock:
 class WallClocks:
     """One node's view of the cluster's wall clocks; all its shards share it."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[ShardState], members: Members) -> None:
         self._node = node
+        self._members = members
         self._peers: dict[NodeId, PeerClock] = {}
         self.offset_ms: int = 0
         """How much this node's wall clock is ahead of what a majority's say; 0 where that is not known."""
@@ -139,7 +118,7 @@ class WallClocks:
         """What a majority's clocks say now; None where too few are known."""
         node = self._node
         # (Of all nodes, also where a few of them hold the shard: more clocks know better.)
-        raft = node.shard.raft if node.loading else node.members.of_all()[1]
+        raft = node.sides[0].shard.raft if node.loading else self._members.of_all()[1]
         voters = {*raft.conf.voters, *raft.conf.outgoing}
         since_ns = now_ns - KEPT_NS - 4 * node.settings.heartbeat_interval * MS
         walls = [

@@ -7,16 +7,20 @@ the attempt.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from redraft.errors import RedraftError
 from redraft.ids import NodeId
 from redraft.levels import INTRODUCTIONS
+from redraft.node.base.credentials import Cluster
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.peers.bootstrap import Founding
+from redraft.node.peers.fencing import Door
+from redraft.node.peers.members import Members
 from redraft.node.transport.handshake import (
     OUTCAST,
     REMOVED,
     VERSION,
-    Cluster,
     GreetingError,
     Introduction,
     decode_introduction,
@@ -26,27 +30,8 @@ from redraft.node.transport.handshake import (
 )
 from redraft.node.transport.link_state import Hello
 
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.node.peers.bootstrap import Founding
-    from redraft.node.peers.fencing import Door
-    from redraft.node.peers.members import Members
-
 NOT_SO_LONG = "wrong number of arguments"
 """The answer of a version that knows no introductions."""
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    cluster: Cluster
-    config: ConfigGroup
-    door: Door
-    founding: Founding
-    members: Members
-
-    @property
-    def id(self) -> NodeId: ...
 
 
 class OutcastError(RedraftError):
@@ -89,8 +74,11 @@ class Caller(Protocol):
 class NodeCaller:
     """The `Caller` for the node's main process."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[ShardState], door: Door, founding: Founding, members: Members) -> None:
         self._node = node
+        self._door = door
+        self._founding = founding
+        self._members = members
 
     @property
     def id(self) -> NodeId:
@@ -102,25 +90,25 @@ class NodeCaller:
 
     @property
     def incarnation(self) -> str:
-        return self._node.members.incarnation
+        return self._members.incarnation
 
     @property
     def introduction(self) -> Introduction:
-        return self._node.door.introduction
+        return self._door.introduction
 
     @property
     def address(self) -> str:
-        return self._node.members.address(self.id)
+        return self._members.address(self.id)
 
     @property
     def meets_older(self) -> bool:
         return self._node.config.table.level < INTRODUCTIONS
 
     def refusal(self, peer: NodeId, incarnation: str, run_id: str) -> str:
-        return self._node.members.refusal(peer, incarnation) or self._node.door.another_is_here(peer, run_id)
+        return self._members.refusal(peer, incarnation) or self._door.another_is_here(peer, run_id)
 
     def on_accepted(self, peer: NodeId) -> None:
-        self._node.founding.on_let_in(peer)
+        self._founding.on_let_in(peer)
 
 
 class Call:

@@ -27,30 +27,22 @@ Invariant: a session that waits here is blocked, and has no link yet.
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from collections.abc import Callable, Iterable
+from typing import Any, NamedTuple
 
 from redraft.errors import CommandError
 from redraft.ids import NodeId
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.registry import Desk
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
-from redraft.node.peers.inbound import FRESH_NS, IncomingLink, Listens, PulseLink, Receiver
+from redraft.node.peers.bootstrap import Founding
+from redraft.node.peers.inbound import FRESH_NS, InboundLinks, IncomingLink, PulseLink
+from redraft.node.peers.members import Members
 from redraft.node.transport.handshake import OUTCAST, REFUSED, Introduction, decode_introduction
-from redraft.node.transport.link_state import Hello
+from redraft.node.transport.link_state import Hello, Link
+from redraft.node.transport.liveness import Liveness
+from redraft.node.transport.outbox import Frame, Peers
 from redraft.resp.reply import OK
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from redraft.common.clock import Clock
-    from redraft.common.log_throttle import Often
-    from redraft.config.settings import Settings
-    from redraft.node.clients.registry import Desk
-    from redraft.node.peers.bootstrap import Founding
-    from redraft.node.peers.members import Members
-    from redraft.node.transport.handshake import Cluster
-    from redraft.node.transport.link_state import Link
-    from redraft.node.transport.liveness import Liveness
-    from redraft.node.transport.outbox import Frame, Peers
 
 log = logging.getLogger("redraft.peers")
 
@@ -67,32 +59,6 @@ IN_STEP_TICKS = 1
 """A node that hears the beat of one with a lower id beats too, unless it has within so many ticks. So all beat at about
 the same time, and an idle node wakes once for all of them."""
 BEATS_KEPT = 32
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    clock: Clock
-    cluster: Cluster
-    desk: Desk
-    door: Door
-    founding: Founding
-    liveness: Liveness
-    members: Members
-    often: Often
-    peers: Peers
-    receive_snapshot: Callable[[Session, NodeId], Link] | None
-    run_id: str
-    settings: Settings
-
-    @property
-    def incoming(self) -> Receiver: ...
-
-    @property
-    def resting(self) -> Listens: ...
-
-    @property
-    def id(self) -> NodeId: ...
 
 
 class _Contender(NamedTuple):
@@ -114,8 +80,23 @@ class _Report(NamedTuple):
 class Door:
     """Lets other nodes in."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        desk: Desk,
+        founding: Founding,
+        inbound: InboundLinks,
+        liveness: Liveness,
+        members: Members,
+        peers: Peers,
+    ) -> None:
         self._node = node
+        self._desk = desk
+        self._founding = founding
+        self._inbound = inbound
+        self._liveness = liveness
+        self._members = members
+        self._peers = peers
         self.introduction = Introduction(node.run_id)
         """What this node tells others about itself when they meet."""
         self.now = 0
@@ -129,8 +110,8 @@ class Door:
         """When beats have left, by their ticks."""
         self._beaten_at = self._beat_due = 0
         self._told_of_foreign = False
-        self._silent: set[NodeId] = set()
-        """The nodes that have a link to this one but show no sign on it that they are there."""
+        self.receive_snapshot: Callable[[Session, NodeId], Link] | None = None
+        """Creates the receiver of an incoming snapshot; set by the server."""
 
     def on_foreign_node(self, session: Session, cluster_id: bytes) -> None:
         """Log, once, that a node of another cluster takes this one for a member."""
@@ -144,30 +125,32 @@ class Door:
 
     def on_proof(self, session: Session, hello: Hello, incarnation: str, purpose: bytes, address: str) -> Any:
         """Admit or refuse a node that has proved its identity. Returns the reply. Raises CommandError, OldCopyError."""
-        node, peer = self._node, hello.sender
-        node.members.check_age(peer)
-        if node.members.is_stranger(peer):
+        peer = hello.sender
+        self._members.check_age(peer)
+        if self._members.is_stranger(peer):
             raise CommandError(f"{REFUSED}node {peer} is no member, as far as this node has heard")
-        refusal = node.members.refusal(peer, incarnation)
+        refusal = self._members.refusal(peer, incarnation)
         if refusal:
             raise self._outcast(session, refusal)
         run_id = decode_introduction(hello.introduction).run_id
-        if purpose == b"SNAPSHOT" and node.receive_snapshot is not None:
+        if purpose == b"SNAPSHOT" and self.receive_snapshot is not None:
             if here := self.another_is_here(peer, run_id):
                 raise CommandError(f"{REFUSED}{here}")
-            session.link = node.receive_snapshot(session, peer)
+            session.link = self.receive_snapshot(session, peer)
             return OK
         if purpose == b"PULSE":
             if here := self.another_is_here(peer, run_id):
                 raise CommandError(f"{REFUSED}{here}")
-            node.incoming.accept_pulse(session, PulseLink(node, peer))
+            self._inbound.accept_pulse(session, PulseLink(self._inbound, self._liveness, peer))
             return OK
         if purpose != b"FRAMES":
             raise CommandError(f"{REFUSED}it wants to send something unknown")
-        contender = _Contender(session, IncomingLink(node, peer, run_id, hello.at, hello.at_ns), address)
+        contender = _Contender(
+            session, IncomingLink(self._inbound, self._liveness, self.now, peer, run_id, hello.at, hello.at_ns), address
+        )
         if self._rival(peer, run_id) is not None or self._elsewhere(peer, run_id):
             self._contenders[contender] = None
-            node.desk.block(session, Blocked("peer", on_cancel=lambda: self._forget(contender)))
+            self._desk.block(session, Blocked("peer", on_cancel=lambda: self._forget(contender)))
             return NO_REPLY
         self._let_in(contender)
         return OK
@@ -182,7 +165,7 @@ class Door:
 
     def _rival(self, peer: NodeId, run_id: str) -> IncomingLink | None:
         """The link of another process that runs as the same node, if that is there."""
-        link = self._node.incoming.link_of(peer)
+        link = self._inbound.link_of(peer)
         if link is None or not link.run_id or not run_id or link.run_id == run_id:
             return None
         return link if self._is_there(link) else None
@@ -195,14 +178,14 @@ class Door:
         """Which nodes that are heard here say that they hear another process of that node, and what they say."""
         found: dict[NodeId, _Report] = {}
         for each, said in self._reports.items():
-            link = self._node.incoming.link_of(each)
+            link = self._inbound.link_of(each)
             if run_id and said.run_ids.get(peer, run_id) != run_id and link is not None and self._is_there(link):
                 found[each] = said
         return found
 
     def _rank(self, peer: NodeId, run_id: str) -> tuple[int, list[int]]:
         """The rank of a process among those of one node: how many nodes hear it, and, where that is equal, its name."""
-        link = self._node.incoming.link_of(peer)
+        link = self._inbound.link_of(peer)
         here = link is not None and link.run_id == run_id
         count = here + sum(said.run_ids.get(peer) == run_id for said in self._reports.values())
         return count, [-code for code in run_id.encode()]
@@ -212,10 +195,10 @@ class Door:
         return any(self._rank(peer, other) > self._rank(peer, run_id) for other in others)
 
     def _let_in(self, contender: _Contender) -> None:
-        self._node.members.announced_addresses[contender.link.peer] = contender.address
-        self._node.founding.on_let_in(contender.link.peer)
+        self._members.announced_addresses[contender.link.peer] = contender.address
+        self._founding.on_let_in(contender.link.peer)
         contender.link.silent_from = self.now
-        self._node.incoming.accept(contender.session, contender.link)
+        self._inbound.accept(contender.session, contender.link)
         self._beat()
 
     def _forget(self, contender: _Contender) -> None:
@@ -232,21 +215,21 @@ class Door:
 
     def _beat(self) -> None:
         """Say to all others that this node is there, and whom it hears."""
-        node, now_ns = self._node, self._node.clock.monotonic_ns()
+        now_ns = self._node.clock.monotonic_ns()
         run_ids: dict[NodeId, str] = {}
-        for peer in node.incoming.linked_from():
-            link = node.incoming.link_of(peer)
+        for peer in self._inbound.linked_from():
+            link = self._inbound.link_of(peer)
             if link is None:
                 continue
             if link.run_id and link.is_fresh(now_ns):
                 run_ids[peer] = link.run_id
             if link.beat:
-                node.peers.echo(peer, link.beat)
+                self._peers.echo(peer, link.beat)
         self._beats_ns.setdefault(self.now, now_ns)
         if len(self._beats_ns) > BEATS_KEPT:
             del self._beats_ns[min(self._beats_ns)]
-        self._beaten_at, self._beat_due = self.now, self.now + max(1, BEAT_MS // node.settings.heartbeat_interval)
-        node.peers.keep_alive(run_ids, self._first_beat + self.now)
+        self._beaten_at, self._beat_due = self.now, self.now + max(1, BEAT_MS // self._node.settings.heartbeat_interval)
+        self._peers.keep_alive(run_ids, self._first_beat + self.now)
 
     # As things happen.
 
@@ -264,48 +247,44 @@ class Door:
         self.now += 1
         if self.now >= self._beat_due:
             self._beat()
-        incoming = self._node.incoming
-        for peer in incoming.linked_from():
-            link = incoming.link_of(peer)
+        inbound = self._inbound
+        for peer in inbound.linked_from():
+            link = inbound.link_of(peer)
             if link is None:
                 continue
             self._listen(peer, link)
-            if self._node.liveness.excuses(peer):
+            if self._liveness.excuses(peer):
                 link.silent_from = self.now
             run_ids = [said.run_ids[peer] for said in self._proven(peer, link.run_id, link.since)]
             if self._is_outranked(peer, link.run_id, run_ids):
                 self._node.often.warning(log, peer, "node %d runs twice: the link of one of its processes is cut", peer)
-                incoming.cut([peer])
+                inbound.cut([peer])
         self.step()
 
     def _listen(self, peer: NodeId, link: IncomingLink) -> None:
         """Update which nodes are silent. This is shown to operators, so a pulse is no excuse. (Older versions echo
         nothing.)"""
         silent = bool(link.run_id) and self.now - max(link.alive_at, link.since) >= self._ticks(SILENCE_MS)
-        if silent == (peer in self._silent):
+        if silent == (peer in self._inbound.silent):
             return
-        address = self._node.members.address(peer)
+        address = self._members.address(peer)
         if silent:
-            self._silent.add(peer)
+            self._inbound.silent.add(peer)
             held_up = ", though its process is there: it is held up, or was stopped"
-            excuse = held_up if self._node.liveness.excuses(peer) else ""
+            excuse = held_up if self._liveness.excuses(peer) else ""
             log.warning("node %d at %s has been silent for %d s%s", peer, address, SILENCE_MS // 1000, excuse)
         else:
-            self._silent.discard(peer)
+            self._inbound.silent.discard(peer)
             log.warning("node %d at %s is heard again", peer, address)
-
-    def is_silent(self, peer: NodeId) -> bool:
-        """Whether a node that has a link to here has echoed no beat for `SILENCE_MS`."""
-        return peer in self._silent
 
     def on_frame(self, sender: NodeId, frame: Frame) -> None:
         """A frame has come."""
-        link = self._node.incoming.link_of(sender)
+        link = self._inbound.link_of(sender)
         if link is None:
             return
         if frame.beat:
             link.beat = frame.beat
-            self._node.peers.echo(sender, frame.beat)
+            self._peers.echo(sender, frame.beat)
             if sender < self._node.id and self.now - self._beaten_at > IN_STEP_TICKS:
                 self._beat_due = self.now
         at = frame.echo - self._first_beat
@@ -322,7 +301,7 @@ class Door:
     def on_lost(self, peer: NodeId) -> None:
         """The link of a node has ended; what it said of others counts no more, and it is not heard here."""
         self._reports.pop(peer, None)
-        self._silent.discard(peer)
+        self._inbound.silent.discard(peer)
         self._beat()
         self.step()
 
@@ -345,18 +324,18 @@ class Door:
                 run_ids.append(rival.run_id)
             if self._is_outranked(peer, link.run_id, run_ids):
                 self._forget(contender)
-                self._node.desk.unblock(contender.session, self._twice(contender.session, peer))
+                self._desk.unblock(contender.session, self._twice(contender.session, peer))
             elif run_ids:
                 self._open(contender)
 
     def _open(self, contender: _Contender) -> None:
         self._forget(contender)
         self._let_in(contender)
-        self._node.desk.unblock(contender.session, OK)
+        self._desk.unblock(contender.session, OK)
 
     def _twice(self, session: Session, peer: NodeId) -> CommandError:
         return self._outcast(
             session,
-            f"node {peer} runs already, at {self._node.members.address(peer)}: of two copies of a directory only one "
+            f"node {peer} runs already, at {self._members.address(peer)}: of two copies of a directory only one "
             "may run. Delete the one that was started later, and have it join as a node of its own",
         )

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import logging
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol
 
 from msgspec import structs
 
 from redraft.ids import NodeId
+from redraft.node.base.events import Event
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.registry import Desk
+from redraft.node.clients.session import Session
 from redraft.node.transport.framing import FrameError, Frames
 from redraft.node.transport.keepalive import MOST_PULSE_BYTES, Pulse, PulseError, decode_pulse
+from redraft.node.transport.link_state import Link
+from redraft.node.transport.liveness import Liveness
 from redraft.node.transport.outbox import Frame, decode_frame, encode_frame
 
-if TYPE_CHECKING:
-    from redraft.node.clients.session import Session
-    from redraft.node.transport.liveness import Liveness
+log = logging.getLogger("redraft.node")
 
 MOST_FRAME_BYTES = 3 << 30
 """One entry, and one request or answer, may each be as large as a client's largest command; all else is small."""
@@ -26,63 +30,26 @@ FRESH_NS = 1_500_000_000
 """How long a node counts as alive after it has proved to be."""
 
 
-class Ticks(Protocol):
-    """What this module needs from the door."""
-
-    now: int
-
-
-class Receiver(Protocol):
-    """Owns the links and pulses from other nodes, and handles what arrives on them."""
-
-    def accept(self, session: Session, link: IncomingLink) -> None: ...
-
-    def accept_pulse(self, session: Session, link: PulseLink) -> None: ...
-
-    def link_of(self, peer: NodeId) -> IncomingLink | None: ...
-
-    def linked_from(self) -> list[NodeId]: ...
-
-    def cut(self, peers: list[NodeId]) -> None: ...
-
-    def receive_frame(self, sender: NodeId, frame: Frame) -> None: ...
-
-    def on_lost(self, link: IncomingLink) -> None: ...
-
-    def on_pulse_lost(self, link: PulseLink) -> None: ...
-
-
-class Listens(Protocol):
-    """Notices which nodes fall silent."""
-
-    def on_bytes(self, peer: NodeId) -> None: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    liveness: Liveness
-
-    @property
-    def door(self) -> Ticks: ...
-
-    @property
-    def incoming(self) -> Receiver: ...
-
-    @property
-    def resting(self) -> Listens: ...
-
-
 class IncomingLink:
     """What another node says, once it has proved who it is."""
 
-    def __init__(self, node: Host, peer: NodeId, run_id: str = "", at: int = 0, at_ns: int = 0) -> None:
+    def __init__(
+        self,
+        inbound: InboundLinks,
+        liveness: Liveness,
+        now: int,
+        peer: NodeId,
+        run_id: str = "",
+        at: int = 0,
+        at_ns: int = 0,
+    ) -> None:
         """`at`, `at_ns`: when the other node is known to have been there."""
-        self._node = node
+        self._inbound = inbound
+        self._liveness = liveness
         self.peer = peer
         self.run_id = run_id
         """The name of the other node's process; empty for an older version."""
-        self.since = self.silent_from = node.door.now
+        self.since = self.silent_from = now
         """The tick (see `door`) in which the link began, and the tick from which silence counts: when it was admitted,
         brought a new echo, or was excused by a pulse."""
         self.alive_at, self.alive_ns = at, at_ns
@@ -110,12 +77,12 @@ class IncomingLink:
             self._receive_deferred(data)
             data = b""
         for frame in self._frames.feed(data):
-            self._node.incoming.receive_frame(self.peer, frame)
+            self._inbound.frame_received.emit(self.peer, frame)
         if self._frames.has_part:
-            self._node.liveness.on_bytes(self.peer)
-            self._node.resting.on_bytes(self.peer)
+            self._liveness.on_bytes(self.peer)
+            self._inbound.bytes_received.emit(self.peer)
         else:
-            self._node.liveness.on_drained(self.peer)
+            self._liveness.on_drained(self.peer)
 
     def intercept(self, data: bytes, handle: Callable[[Frame], Frame]) -> None:
         """Take bytes while a script blocks the node. `handle` returns the part of each frame that must wait for the
@@ -141,14 +108,14 @@ class IncomingLink:
         self._deferred.extend(map(encode_frame, self._frames.feed(data)))
         self._deferred_bytes = 0
         while self._deferred and self._error is None:
-            self._node.incoming.receive_frame(self.peer, decode_frame(self._deferred.popleft()))
+            self._inbound.frame_received.emit(self.peer, decode_frame(self._deferred.popleft()))
         if self._error is not None:
             raise self._error
 
     def close(self) -> None:
         """The connection has ended, and with it the sessions that the other node has here."""
         self._closed = True
-        self._node.incoming.on_lost(self)
+        self._inbound.on_lost(self)
 
 
 def _pulse(data: memoryview) -> Pulse:
@@ -161,8 +128,9 @@ def _pulse(data: memoryview) -> Pulse:
 class PulseLink:
     """Another node's pulse, once that has proved whose it is."""
 
-    def __init__(self, node: Host, peer: NodeId) -> None:
-        self._node = node
+    def __init__(self, inbound: InboundLinks, liveness: Liveness, peer: NodeId) -> None:
+        self._inbound = inbound
+        self._liveness = liveness
         self.peer = peer
         self._frames = Frames(MOST_PULSE_BYTES, _pulse)
 
@@ -172,8 +140,101 @@ class PulseLink:
         # Of pulses that are read at once only the newest beliefs count: a thousand of them take 2 ms.
         newest = next((pulse for pulse in reversed(pulses) if pulse.beliefs), None)
         for pulse in pulses:
-            self._node.liveness.on_pulse(self.peer, pulse if pulse is newest else structs.replace(pulse, beliefs=[]))
+            self._liveness.on_pulse(self.peer, pulse if pulse is newest else structs.replace(pulse, beliefs=[]))
 
     def close(self) -> None:
         """The connection has ended."""
-        self._node.incoming.on_pulse_lost(self)
+        self._inbound.on_pulse_lost(self)
+
+
+class InboundLinks:
+    """The accepted links from other nodes: at most one for frames and one for keepalives from each."""
+
+    def __init__(self, node: NodeState[ShardState], desk: Desk) -> None:
+        self._node = node
+        self._desk = desk
+        self._sessions: dict[NodeId, Session] = {}
+        """The session of each node's newest link."""
+        self._links: dict[NodeId, IncomingLink] = {}
+        """Each node's newest link."""
+        self._pulses: dict[NodeId, Session] = {}
+        """The session of each node's pulse."""
+        self.silent: set[NodeId] = set()
+        """Peers that are connected but have stopped answering pings."""
+        self.opened: Event[[NodeId]] = Event()
+        """A peer's link was accepted."""
+        self.lost: Event[[NodeId]] = Event()
+        """A peer's link was closed."""
+        self.frame_received: Event[[NodeId, Frame]] = Event()
+        """A complete frame arrived."""
+        self.bytes_received: Event[[NodeId]] = Event()
+        """Part of a frame arrived."""
+
+    def accept(self, session: Session, link: IncomingLink) -> None:
+        """Another node has proved who it is: frames come from now on. An earlier link of it is of no use any more."""
+        self.cut([link.peer])
+        self.opened.emit(link.peer)
+        session.link = self._links[link.peer] = link
+        self._sessions[link.peer] = session
+        log.debug("node %d has a link to here", link.peer)
+
+    def accept_pulse(self, session: Session, link: PulseLink) -> None:
+        """Another node's pulse comes from now on, and from no earlier connection."""
+        earlier = self._pulses.get(link.peer)
+        if earlier is not None:
+            earlier.killed = True
+            self._desk.outgoing[earlier] = None
+        session.link = link
+        self._pulses[link.peer] = session
+
+    def pulses_from(self) -> list[NodeId]:
+        """The nodes whose pulse has a connection to here."""
+        return list(self._pulses)
+
+    def linked_sessions(self) -> list[Session]:
+        """The sessions of all links and pulses."""
+        return [*self._sessions.values(), *self._pulses.values()]
+
+    def linked_from(self) -> list[NodeId]:
+        """The nodes that have a link to here."""
+        return list(self._sessions)
+
+    def linked_since_ms(self) -> dict[NodeId, int]:
+        """When each node's link to here was opened, on the monotonic clock."""
+        return {peer: session.connected_ms for peer, session in self._sessions.items()}
+
+    def link_of(self, peer: NodeId) -> IncomingLink | None:
+        """The link of a node to here, if it has one."""
+        return self._links.get(peer)
+
+    def cut(self, peers: list[NodeId]) -> None:
+        """End the links from some nodes."""
+        for peer in peers:
+            session = self._sessions.get(peer)
+            if session is not None and session.link is not None:
+                session.link.close()
+                session.killed = True
+                self._desk.outgoing[session] = None
+
+    def on_pulse_lost(self, link: PulseLink) -> None:
+        """A node's pulse has stopped: its silence counts from now on."""
+        session = self._pulses.get(link.peer)
+        if session is not None and session.link is link:
+            del self._pulses[link.peer]
+
+    def on_lost(self, link: IncomingLink) -> None:
+        """No more comes over a link."""
+        session = self._sessions.get(link.peer)
+        if session is not None and session.link is link:
+            del self._sessions[link.peer]
+            del self._links[link.peer]
+            self.lost.emit(link.peer)
+
+    def receive(self, session: Session, link: Link, data: bytes) -> None:
+        """Take bytes from a link. A link that sends a malformed frame is cut, and that is logged."""
+        try:
+            link.receive(data)
+        except FrameError as error:
+            self._node.often.warning(log, link.peer, "the link of node %d is cut: %s", link.peer, error)
+            session.killed = True
+            self._desk.outgoing[session] = None

@@ -7,111 +7,28 @@ What this leaves out: changing it (`node.placement.membership`).
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Collection, Sequence
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from collections.abc import Callable, Collection
 
 from redraft.common.addresses import is_anywhere
 from redraft.errors import OLD_COPY, OldCopyError
 from redraft.ids import GroupId, NodeId
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.peers.inbound import InboundLinks
 from redraft.node.transport.handshake import REMOVED
-
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.node.transport.outbox import Peers
-    from redraft.node.transport.watermarks import Remembered
-    from redraft.raft.member import RaftNode
-    from redraft.shard.shard import Shard
+from redraft.node.transport.outbox import Peers
+from redraft.raft.member import RaftNode
+from redraft.shard.shard import Shard
 
 log = logging.getLogger("redraft.cluster")
-
-
-class Hears(Protocol):
-    """Knows which nodes show that they are there."""
-
-    def is_silent(self, peer: NodeId) -> bool: ...
-
-
-class HasLinks(Protocol):
-    """Knows which nodes have a link to this one."""
-
-    def linked_from(self) -> list[NodeId]: ...
-
-
-class KnowsPromises(Protocol):
-    """Knows what other nodes have promised."""
-
-    def known(self, node: NodeId, group: GroupId) -> Remembered: ...
-
-
-class Remembers(Protocol):
-    """Knows which nodes have forgotten something."""
-
-    @property
-    def others(self) -> KnowsPromises: ...
-
-    def is_forgetful(self, node: NodeId) -> bool: ...
-
-
-class HasShard(Protocol):
-    """A node's side of a shard."""
-
-    shard: Shard
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    config: ConfigGroup
-    peers: Peers
-    sending_snapshots: dict[NodeId, tuple[int, int]]
-    shard: Shard
-
-    @property
-    def awake(self) -> Sequence[HasShard]: ...
-
-    @property
-    def sides(self) -> Sequence[HasShard]: ...
-
-    @property
-    def door(self) -> Hears: ...
-
-    @property
-    def incoming(self) -> HasLinks: ...
-
-    @property
-    def memory(self) -> Remembers: ...
-
-    @property
-    def id(self) -> NodeId: ...
-
-
-class MemberStatus(NamedTuple):
-    """One node, as the one that is asked knows it."""
-
-    id: NodeId
-    address: str
-    role: str
-    """leader, voter or learner; joining or leaving while that is under way."""
-    match_index: int | None
-    """The last entry that it has durable, as the leader knows; at any other node, one that it had at least."""
-    lag: int | None
-    """How many entries it lacks; only the leader knows."""
-    state: str
-    """probe, replicate or snapshot; empty where that is not known."""
-    reachable: bool
-    """Whether the node that is asked hears it."""
-    snapshot: str
-    """How many bytes of a snapshot were sent to it, of how many, as SENT/ALL; empty while it is sent none. Only the
-    leader knows."""
-    forgetful: bool
-    """Whether it has forgotten what it had acknowledged. Then it does not count until it has caught up."""
 
 
 class Members:
     """The nodes of the cluster, this one among them."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[ShardState], inbound: InboundLinks, peers: Peers) -> None:
         self._node = node
+        self._inbound = inbound
+        self._peers = peers
         self.configured: dict[NodeId, str] = {}
         """Addresses from the command line. They take precedence over the table's."""
         self.first_known: dict[NodeId, str] = {}
@@ -142,7 +59,7 @@ class Members:
         heard = self.announced_addresses.get(node, "")
         record = self._node.config.table.nodes.get(node)
         known = record.address if record is not None else heard or self.first_known.get(node, "")
-        if node in self._node.incoming.linked_from():
+        if node in self._inbound.linked_from():
             known = heard or known  # newer than the table of a node that is behind
         return self.configured.get(node) or known or (self.address_here if node == self._node.id else "")
 
@@ -157,7 +74,7 @@ class Members:
         node = self._node
         members = self.in_groups()
         members.update(node.config.table.nodes if node.config.table.version else self.first_known)
-        members.update(node.incoming.linked_from())
+        members.update(self._inbound.linked_from())
         return {each: address for each in sorted(members) if each != node.id and (address := self.address(each))}
 
     def in_groups(self) -> set[NodeId]:
@@ -171,48 +88,19 @@ class Members:
         group."""
         node = self._node
         copies = node.config.table.copies if node.config.table.nodes else self.first_copies
-        return (node.config.group, node.config.raft) if copies else (node.shard.group, node.shard.raft)
-
-    def statuses(self) -> list[MemberStatus]:
-        """The status of each member, in the order of their ids."""
-        group, raft = self.of_all()
-        leader = raft.leader
-        found = []
-        for node in sorted({*raft.conf.members(), *self._node.config.table.nodes}):
-            if node in raft.conf.learners and self.is_gone(node):
-                continue  # it is a learner only to hear of its removal
-            progress = leader.followers.get(node) if leader is not None else None
-            match: int | None
-            if node == raft.id:
-                match = raft.status().stable_index
-            elif progress is not None:
-                match = progress.match
-            else:
-                match = self._node.memory.others.known(node, group).position.index or None
-            found.append(
-                MemberStatus(
-                    node,
-                    self.address(node),
-                    self._role(node),
-                    match,
-                    None if match is None or leader is None else max(0, raft.last_index - match),
-                    "" if progress is None else progress.state.value,
-                    self.is_heard(node),
-                    "" if (sending := self._node.sending_snapshots.get(node)) is None else f"{sending[0]}/{sending[1]}",
-                    self._node.memory.is_forgetful(node),
-                )
-            )
-        return found
+        return (
+            (node.config.group, node.config.raft) if copies else (node.sides[0].shard.group, node.sides[0].shard.raft)
+        )
 
     def is_heard(self, node: NodeId) -> bool:
         """Whether there is a link to a node, and its link to here, if any, is not silent. True for this node itself."""
-        return node == self._node.id or (self._node.peers.linked(node) and not self._node.door.is_silent(node))
+        return node == self._node.id or (self._peers.linked(node) and node not in self._inbound.silent)
 
     def unheard_voters(self) -> list[NodeId]:
         """The voters that this node has no link to, or that have fallen silent."""
         return [node for node in self.of_all()[1].conf.voters if not self.is_heard(node)]
 
-    def _role(self, node: NodeId) -> str:
+    def role(self, node: NodeId) -> str:
         raft, table = self.of_all()[1], self._node.config.table
         conf = raft.conf
         if node == raft.leader_id:

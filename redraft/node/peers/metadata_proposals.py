@@ -19,6 +19,7 @@ from redraft.cluster.metadata_group import ConfigGroup, Decided, Proposal
 from redraft.common.clock import Clock
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, NodeId
+from redraft.node.base.events import Event
 from redraft.node.transport.outbox import Peers
 from redraft.raft.ready import Ready
 
@@ -39,19 +40,18 @@ class _Undecided(NamedTuple):
 class ConfigChanges:
     """The changes under way of one node."""
 
-    def __init__(
-        self, config: ConfigGroup, peers: Peers, clock: Clock, random: Random, on_change: Callable[[], None]
-    ) -> None:
+    def __init__(self, config: ConfigGroup, peers: Peers, clock: Clock, random: Random) -> None:
         """`on_change` is called when the table may have changed."""
         self._config = config
         self._peers = peers
         self._clock = clock
         self._random = random
-        self._on_change = on_change
         peers.table_version = config.table.version
         self._undecided: dict[int, _Undecided] = {}
         self._ticks = 0
         self._leader = NO_NODE
+        self.applied: Event[[]] = Event()
+        """A proposal was applied, so the cluster metadata may have changed."""
 
     def ask(self, change: Change, done: Done) -> None:
         """Have a change made; `done` is called with None once it is made, or with the error."""
@@ -81,7 +81,7 @@ class ConfigChanges:
             for decided in config.apply_committed(ready):
                 self._peers.table_version = config.table.version
                 self._on_decided(decided)
-                self._on_change()
+                self.applied.emit()
             if ready.must_sync:
                 return ready
             self._peers.send_raft(config.group, ready.messages)

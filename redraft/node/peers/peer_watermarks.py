@@ -17,23 +17,19 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 import msgspec
 from msgspec import structs
 
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, GroupId, NodeId, group_name
 from redraft.levels import RESTING
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.peers.members import Members
+from redraft.node.transport.outbox import Peers
 from redraft.node.transport.watermarks import NEW, GroupStanding, Had, Remembered, Standing, Start, has_forgotten
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import Position
-
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.config.settings import Settings
-    from redraft.node.peers.members import Members
-    from redraft.node.transport.outbox import Peers
-    from redraft.shard.shard import Shard
 
 log = logging.getLogger("redraft.cluster")
 
@@ -44,45 +40,6 @@ MOST_GONE = 64
 
 Group = tuple[GroupId, RaftNode]
 """A group, and this node's member of it."""
-
-
-class HasShard(Protocol):
-    """A node's side of a shard."""
-
-    shard: Shard
-
-    def stir(self) -> None: ...
-
-
-class HasDisk(Protocol):
-    """Monitors the free space on this node's disk."""
-
-    is_full: bool
-
-
-class Host(Protocol):
-    """What this module and `memory` need from the node."""
-
-    config: ConfigGroup
-    members: Members
-    peers: Peers
-    run_id: str
-    settings: Settings
-
-    @property
-    def id(self) -> NodeId: ...
-
-    @property
-    def disk_watch(self) -> HasDisk: ...
-
-    @property
-    def awake(self) -> Sequence[HasShard]: ...
-
-    @property
-    def in_turn(self) -> Sequence[HasShard]: ...
-
-    @property
-    def sides(self) -> Sequence[HasShard]: ...
 
 
 class Past(Protocol):
@@ -112,8 +69,10 @@ class _SentStanding:
 class Others:
     """What one node knows that the others have promised."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[ShardState], members: Members, peers: Peers) -> None:
         self._node = node
+        self._members = members
+        self._peers = peers
         self.keep: Callable[[bytes], None] = lambda data: None
         """Writes what the node knows about others to a file, which need not outlast a power cut; the server sets it."""
         self._promises: _Promises = {}
@@ -156,7 +115,7 @@ class Others:
     def tell_changes(self, changing: list[Group], past: Past) -> None:
         """A Raft tick has passed: tell each node what is new to it."""
         changed = [(self._of_group(group, raft, past), raft) for group, raft in changing]
-        for peer in self._node.peers.linked_to():
+        for peer in self._peers.linked_to():
             told = self._last_sent.get(peer)
             head = self._head(peer, past)
             if told is None or told.head != head:
@@ -170,15 +129,15 @@ class Others:
                 told.groups.update((each.group, each) for each in news)
                 if self._node.config.table.level < RESTING:
                     news = self._of_groups(peer, awake_groups(self._node), past)
-                self._node.peers.send_standing(peer, structs.replace(head, groups=tuple(news)))
+                self._peers.send_standing(peer, structs.replace(head, groups=tuple(news)))
             elif told.ticks > TELL_TICKS:
                 told.ticks = 0
                 groups = tuple(self._of_groups(peer, awake_groups(self._node), past))
-                self._node.peers.offer_standing(peer, structs.replace(head, groups=groups))
+                self._peers.offer_standing(peer, structs.replace(head, groups=groups))
 
     def _has_changed(self, group: GroupId, raft: RaftNode) -> bool:
         """Whether anything that nodes are told about a group has changed since the last tick."""
-        known = [self._promises.get(peer, {}).get(group) for peer in self._node.peers.linked_to()]
+        known = [self._promises.get(peer, {}).get(group) for peer in self._peers.linked_to()]
         made_of = (
             raft.term, raft.promised(), raft.log_end(), raft.conf, raft.applied_conf, raft.forgetful,
             {**raft.promises()}, frozenset(raft.distrusted), known, self._node.config.table.version,
@@ -190,14 +149,14 @@ class Others:
 
     def _forget_the_gone(self) -> None:
         """Forget the nodes that were removed from the cluster: nobody relies on their promises."""
-        for node in [node for node in self._promises if self._node.members.is_gone(node)]:
+        for node in [node for node in self._promises if self._members.is_gone(node)]:
             del self._promises[node]
             self._unsaved = True
             for _, raft in all_groups(self._node):
                 raft.trust(node)
         for group, raft in awake_groups(self._node):
             # (A member has what it acknowledged, whatever an old table says.)
-            for node in {*self._node.members.without(group)}.difference(raft.conf.members()):
+            for node in {*self._members.without(group)}.difference(raft.conf.members()):
                 raft.release(node)
                 known = self._promises.get(node, {}).get(group)
                 if known is not None and known.position != Position():
@@ -209,13 +168,13 @@ class Others:
         """Tell a node this one's standing in all groups."""
         head, groups = self._head(peer, past), self._of_groups(peer, all_groups(self._node), past)
         self._last_sent[peer] = _SentStanding(head, groups)
-        self._node.peers.send_standing(peer, structs.replace(head, groups=tuple(groups)))
+        self._peers.send_standing(peer, structs.replace(head, groups=tuple(groups)))
 
     def _head(self, peer: NodeId, past: Past) -> Standing:
         heard = self.standings.get(peer)
         token = heard.starts[-1].token if heard is not None else ""
-        gone = self._node.members.gone(MOST_GONE) + self._node.config.being_dropped()
-        return Standing(tuple(past.starts), token, (), gone, self._node.disk_watch.is_full)
+        gone = self._members.gone(MOST_GONE) + self._node.config.being_dropped()
+        return Standing(tuple(past.starts), token, (), gone, self._node.is_disk_full)
 
     def _of_groups(self, peer: NodeId, rafts: Iterable[Group], past: Past) -> list[GroupStanding]:
         return [self._for(peer, self._of_group(group, raft, past), raft) for group, raft in rafts]
@@ -239,7 +198,7 @@ class Others:
 
     def _known(self, peer: NodeId, group: GroupId, raft: RaftNode) -> Remembered:
         """What a node is known to have promised in a group. Nothing is kept about removed nodes."""
-        if self._node.members.is_gone(peer) or peer in self._node.members.without(group):
+        if self._members.is_gone(peer) or peer in self._members.without(group):
             return Remembered()
         known = self._promises.get(peer, {}).get(group, Remembered())
         if peer not in raft.distrusted:
@@ -295,7 +254,7 @@ class Others:
                 self._node.sides[group - FIRST_SHARD_GROUP].stir()  # it leads no more, and nothing else would say so
             raft.distrust(sender, knows_it=told.forgetful)
             return
-        position = Position() if sender in self._node.members.without(group) else max(known.position, told.promised)
+        position = Position() if sender in self._members.without(group) else max(known.position, told.promised)
         if sender in raft.distrusted:
             if is_news:
                 log.warning("node %d has caught up in %s, and counts again", sender, group_name(group))
@@ -331,22 +290,22 @@ class Others:
         return [peer for peer, standing in self.standings.items() if standing.disk_is_full]
 
 
-def awake_groups(node: Host) -> list[Group]:
+def awake_groups(node: NodeState[ShardState]) -> list[Group]:
     """The groups of which something may have changed: those that do not rest."""
     return _groups_of(node, node.awake)
 
 
-def groups_in_turn(node: Host) -> list[Group]:
+def groups_in_turn(node: NodeState[ShardState]) -> list[Group]:
     """The groups that this Raft tick looks after."""
     return _groups_of(node, node.in_turn)
 
 
-def all_groups(node: Host) -> list[Group]:
+def all_groups(node: NodeState[ShardState]) -> list[Group]:
     """The config group and all shards."""
     return _groups_of(node, node.sides)
 
 
-def _groups_of(node: Host, sides: Sequence[HasShard]) -> list[Group]:
+def _groups_of(node: NodeState[ShardState], sides: Sequence[ShardState]) -> list[Group]:
     return [(CONFIG_GROUP, node.config.raft), *[(side.shard.group, side.shard.raft) for side in sides]]
 
 

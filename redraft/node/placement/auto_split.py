@@ -14,20 +14,16 @@ from __future__ import annotations
 import logging
 from collections.abc import Mapping, Sequence
 from itertools import accumulate
-from typing import TYPE_CHECKING, Protocol
 
 from redraft.cluster.slot_moves import SplitShard, into_parts
+from redraft.errors import CommandError
 from redraft.ids import GroupId
 from redraft.levels import MOVES
+from redraft.node.base.state import NodeState
+from redraft.node.peers.metadata_proposals import ConfigChanges
+from redraft.node.shards.context import Side
 from redraft.shard.slot_figures import SlotFigure, SlotFigures
 from redraft.slots import in_ranges, ranges_of
-
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.config.settings import Settings
-    from redraft.errors import CommandError
-    from redraft.node.peers.metadata_proposals import ConfigChanges
-    from redraft.shard.shard import Shard
 
 log = logging.getLogger("redraft.cluster")
 
@@ -37,27 +33,6 @@ BUSY_LOOKS = 6
 """A shard is split after this many checks in a row have found too much load: a minute."""
 MOST_OF_IT = 0.8
 """A shard is not divided if one part would have more of the load than this."""
-
-
-class Side(Protocol):
-    """What this module needs from a node's side of a shard."""
-
-    shard: Shard
-
-    def is_in_charge(self) -> bool: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    changes: ConfigChanges
-    config: ConfigGroup
-    settings: Settings
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
-
-    def monotonic_ms(self) -> int: ...
 
 
 class Load:
@@ -75,8 +50,9 @@ class Load:
 class Splitting:
     """Splits the shards that this node leads when they are too large or too busy."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[Side], changes: ConfigChanges) -> None:
         self._node = node
+        self._changes = changes
         self._ticks = 0
         self._looked_ms = 0
         self._loads: dict[GroupId, Load] = {}
@@ -91,7 +67,7 @@ class Splitting:
         passed_ms, self._looked_ms = now_ms - self._looked_ms, now_ms
         if not (node.settings.auto_split or node.settings.auto_split_load or self._loads):
             return
-        may_ask = not (table.level < MOVES or table.moves or table.recovery or node.changes.pending())
+        may_ask = not (table.level < MOVES or table.moves or table.recovery or self._changes.pending())
         for side in node.sides:
             record, group = table.shards.get(side.shard.group), side.shard.group
             if record is None:
@@ -100,7 +76,7 @@ class Splitting:
             parts = self._parts_of_large(side, slots) or self._parts_of_busy(side, slots, passed_ms)
             if may_ask and parts is not None and parts[1]:
                 self._loads.pop(group, None)
-                node.changes.ask(SplitShard(group, (ranges_of(parts[1]),), table.last_move), self._on_decided)
+                self._changes.ask(SplitShard(group, (ranges_of(parts[1]),), table.last_move), self._on_decided)
                 may_ask = False
 
     def _parts_of_large(self, side: Side, slots: list[int]) -> Sequence[list[int]] | None:

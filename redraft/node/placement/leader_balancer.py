@@ -18,23 +18,15 @@ time.
 from __future__ import annotations
 
 import logging
-from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Protocol
 
 from redraft.cluster.replica_placement import homes
-from redraft.ids import NO_NODE
+from redraft.ids import NO_NODE, GroupId, NodeId
 from redraft.node.base.round_robin import Rota
+from redraft.node.base.state import NodeState
+from redraft.node.peers.clock_offsets import WallClocks
+from redraft.node.shards.context import Side
 from redraft.raft.errors import RaftError
-
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.common.clock import Clock
-    from redraft.ids import GroupId, NodeId
-    from redraft.node.peers.clock_offsets import WallClocks
-    from redraft.node.replica.leadership import Leadership
-    from redraft.node.replica.shard_clock import Clocks
-    from redraft.shard.shard import Shard
 
 log = logging.getLogger("redraft.cluster")
 
@@ -45,35 +37,12 @@ LOOK_TICKS = 5
 """Raft ticks between two checks of the shards; those that rest are checked in turns."""
 
 
-class Side(Protocol):
-    """What this module needs from a node's side of a shard."""
-
-    clocks: Clocks
-    leadership: Leadership
-    shard: Shard
-
-    def is_in_charge(self) -> bool: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    clock: Clock
-    config: ConfigGroup
-    wall_clocks: WallClocks
-
-    @property
-    def awake(self) -> Sequence[Side]: ...
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
-
-
 class Balance:
     """What one node does so that leaders are spread."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[Side], wall_clocks: WallClocks) -> None:
         self._node = node
+        self._wall_clocks = wall_clocks
         self._ticks = 0
         self._rota = Rota()
         self._since_ns: dict[GroupId, int] = {}
@@ -113,7 +82,7 @@ class Balance:
         """Hand a shard that this node leads over to its home, if the home is up to date and its clock is right."""
         raft = side.shard.raft
         home = self.homes().get(side.shard.group, raft.id)
-        if home == raft.id or self._node.wall_clocks.is_off(home):
+        if home == raft.id or self._wall_clocks.is_off(home):
             return
         if not any(heir == home and match >= raft.commit_index for match, heir in side.leadership.heirs(raft)):
             return

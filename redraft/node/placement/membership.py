@@ -11,8 +11,8 @@ Invariant: a session waits here for at most one change, and is blocked meanwhile
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from collections.abc import Callable
+from typing import NamedTuple
 
 from redraft.cluster.changes import Admit, Change, Place, Retire, Rise
 from redraft.cluster.descriptions import change_in_words
@@ -21,27 +21,17 @@ from redraft.common.addresses import is_anywhere
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, GroupId, NodeId, group_name
 from redraft.levels import INCARNATIONS
+from redraft.node.base.state import NodeState
+from redraft.node.clients.registry import Desk
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.peers.members import Members
+from redraft.node.peers.metadata_proposals import ConfigChanges
+from redraft.node.placement.reconciler import Placing
+from redraft.node.shards.context import Side
 from redraft.raft.errors import NotLeaderError, RaftError
+from redraft.raft.member import RaftNode
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange
 from redraft.resp.reply import OK
-
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.commands.table import CommandTable
-    from redraft.common.clock import Clock
-    from redraft.common.log_throttle import Often
-    from redraft.node.admission.redirect import Redirect
-    from redraft.node.clients.registry import Desk
-    from redraft.node.loop.peer_input import Incoming
-    from redraft.node.peers.members import Members
-    from redraft.node.peers.metadata_proposals import ConfigChanges
-    from redraft.node.placement.reconciler import Placing
-    from redraft.node.replica.leadership import Leadership
-    from redraft.node.transport.handshake import Cluster
-    from redraft.node.transport.outbox import Peers
-    from redraft.raft.member import RaftNode
-    from redraft.shard.shard import Shard
 
 log = logging.getLogger("redraft.cluster")
 
@@ -51,41 +41,6 @@ SPREAD = (
 )
 PATIENCE_MS = 10_000
 """How long a command waits until its change is carried out."""
-
-
-class Side(Protocol):
-    """What this module needs from a node's side of a shard."""
-
-    leadership: Leadership
-    redirect: Redirect
-    serves: bool
-    shard: Shard
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    changes: ConfigChanges
-    clock: Clock
-    cluster: Cluster
-    config: ConfigGroup
-    desk: Desk
-    incoming: Incoming
-    leadership: Leadership
-    members: Members
-    often: Often
-    peers: Peers
-    placing: Placing
-    shard: Shard
-    table: CommandTable
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
-
-    @property
-    def id(self) -> NodeId: ...
-
-    def follow_slots(self) -> None: ...
 
 
 class _PendingChange(NamedTuple):
@@ -105,14 +60,20 @@ def _nothing() -> str:
 class Membership:
     """One node's part in changes of the cluster's members."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(
+        self, node: NodeState[Side], changes: ConfigChanges, desk: Desk, members: Members, placing: Placing
+    ) -> None:
         self._node = node
+        self._changes = changes
+        self._desk = desk
+        self._members = members
+        self._placing = placing
         self._pending_changes: list[_PendingChange] = []
 
     def join(self, session: Session, address: str, incarnation: str, level: int) -> Reply:
         """Admit a new node, and answer with what it needs to know."""
         node = self._node
-        if is_anywhere(node.members.address(node.id)):
+        if is_anywhere(self._members.address(node.id)):
             raise CommandError(
                 f"ERR node {node.id}, which was asked, has no address that others reach it at: start it with"
                 " --announce-address HOST:PORT"
@@ -126,13 +87,13 @@ class Membership:
             # Both groups' logs began with who founded the cluster. Of the shard's this node may have only what is
             # behind a snapshot, and the new one may be sent all of it.
             founders = node.config.raft.first_conf.voters
-            addresses = [word for each in table.nodes for word in (each, self._node.members.address(each).encode())]
+            addresses = [word for each in table.nodes for word in (each, self._members.address(each).encode())]
             told = [number, node.cluster.id.encode(), [*founders], addresses]
             first_shards = table.first_shards or len(node.sides)  # it hears by the table of those that were added since
             if level < INCARNATIONS:  # an older version takes no more than it knows of
                 return told + [first_shards, table.copies][: 2 if table.copies else first_shards > 1]
             # It has no table yet, and must not take a founder that runs on an empty directory for the real one.
-            known = [word for each in table.nodes for word in (each, node.members.incarnation_of(each).encode())]
+            known = [word for each in table.nodes for word in (each, self._members.incarnation_of(each).encode())]
             return [*told, first_shards, table.copies, known]
 
         return self._change(session, Admit(address, incarnation, level), lambda: True, reply, "joining")
@@ -184,7 +145,7 @@ class Membership:
 
     def rebalance(self, session: Session) -> Reply:
         """Move replicas until all nodes hold equally many. After a timeout, the same command continues the work."""
-        placing = self._node.placing
+        placing = self._placing
         return self._block_until(session, placing.spread, lambda: OK, "replicas are being moved")
 
     def _check_takes_no_place(self, successor: NodeId) -> None:
@@ -198,8 +159,8 @@ class Membership:
 
     def _check_majority_without(self, leaving: NodeId) -> None:
         """Refuse to remove a node if the other voters that answer are no majority. Raises CommandError."""
-        voters = [each for each in self._node.members.of_all()[1].conf.voters if each != leaving]
-        missing = [each for each in self._node.members.unheard_voters() if each != leaving]
+        voters = [each for each in self._members.of_all()[1].conf.voters if each != leaving]
+        missing = [each for each in self._members.unheard_voters() if each != leaving]
         if voters and 2 * len(missing) >= len(voters):
             raise CommandError(
                 f"ERR without node {leaving} there would be no majority, since these do not answer: {_listed(missing)}"
@@ -207,7 +168,7 @@ class Membership:
 
     def _check_majority(self) -> None:
         """Refuse a change that would wait for a majority in vain, and say what there is to do. Raises CommandError."""
-        raft, missing = self._node.members.of_all()[1], self._node.members.unheard_voters()
+        raft, missing = self._members.of_all()[1], self._members.unheard_voters()
         if raft.leader_id == NO_NODE and 2 * len(missing) >= len(raft.conf.voters):
             raise CommandError(
                 f"CLUSTERDOWN there is no majority, since these do not answer: {_listed(missing)}. Start them again; if"
@@ -223,12 +184,12 @@ class Membership:
             raise CommandError(f"ERR node {number} is a voter already")
         try:
             change = ConfChange((MemberChange(ChangeKind.ADD_VOTER, number),))
-            index = self._node.placing.change_members(self._node.sides[0], raft, change)
+            index = self._placing.change_members(self._node.sides[0], raft, change)
         except NotLeaderError as error:
             raise CommandError(f"CLUSTERDOWN {error}") from error
         except RaftError as error:
             raise CommandError(f"ERR {error}") from error
-        shard = self._node.shard
+        shard = self._node.sides[0].shard
         return self._block_until(
             session,
             lambda: shard.applied.index >= index and not shard.applied.conf.outgoing,
@@ -244,13 +205,13 @@ class Membership:
         if number == raft.id:
             return OK
         try:
-            self._node.leadership.hand_over(raft, number)
+            self._node.sides[0].leadership.hand_over(raft, number)
         except RaftError as error:
             raise CommandError(f"ERR {error}") from error
         return OK
 
     def _leading(self) -> RaftNode:
-        raft = self._node.shard.raft
+        raft = self._node.sides[0].shard.raft
         if raft.leader is None:
             raise CommandError("CLUSTERDOWN this node does not lead")
         return raft
@@ -274,9 +235,9 @@ class Membership:
                 made.append(True)
             elif any(each.session is session for each in self._pending_changes):
                 self._forget(session)
-                self._node.desk.unblock(session, error)
+                self._desk.unblock(session, error)
 
-        self._node.changes.ask(change, on_decided)
+        self._changes.ask(change, on_decided)
         return answer
 
     def _block_until(
@@ -289,7 +250,7 @@ class Membership:
     ) -> Reply:
         deadline_ns = self._node.clock.monotonic_ns() + PATIENCE_MS * 1_000_000
         self._pending_changes.append(_PendingChange(session, is_done, reply, deadline_ns, doing, hindrance))
-        self._node.desk.block(session, Blocked("members", on_cancel=lambda: self._forget(session)))
+        self._desk.block(session, Blocked("members", on_cancel=lambda: self._forget(session)))
         return NO_REPLY
 
     def _forget(self, session: Session) -> None:
@@ -305,11 +266,11 @@ class Membership:
         for each in list(self._pending_changes):
             if each.is_done():
                 self._forget(each.session)
-                self._node.desk.unblock(each.session, each.reply())
+                self._desk.unblock(each.session, each.reply())
             elif now_ns >= each.deadline_ns:
                 self._forget(each.session)
                 text = f"UNKNOWN it was not done in time: {each.doing}{each.hindrance()}"
-                self._node.desk.unblock(each.session, CommandError(text))
+                self._desk.unblock(each.session, CommandError(text))
 
     def on_table_changed(self) -> None:
         """There may be a new version of the table."""
@@ -318,14 +279,14 @@ class Membership:
             self._node.table.allow(level)
             for side in self._node.sides:
                 side.leadership.refresh_thresholds()
-        self._node.follow_slots()
-        self._node.placing.look_soon()
+        self._node.slots_changed.emit()
+        self._placing.look_soon()
         self.step()
 
     def tick(self) -> None:
         """A Raft tick."""
         self.step()
-        self._node.placing.tick()
+        self._placing.tick()
 
 
 def _listed(nodes: list[NodeId]) -> str:

@@ -28,7 +28,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Collection, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
 
 from msgspec import structs
 
@@ -41,24 +40,18 @@ from redraft.errors import CommandError
 from redraft.ids import NO_NODE, GroupId, Index, NodeId, Term, group_name
 from redraft.levels import FIRST, REPLICAS, WITNESSES
 from redraft.node.base.round_robin import Rota
+from redraft.node.base.state import NodeState
+from redraft.node.peers.fencing import Door
+from redraft.node.peers.inbound import InboundLinks
+from redraft.node.peers.members import Members
+from redraft.node.peers.metadata_proposals import ConfigChanges
+from redraft.node.shards.context import Side
+from redraft.node.transport.outbox import Peers
 from redraft.raft.errors import ChangeInProgressError, RaftError
+from redraft.raft.member import RaftNode
 from redraft.raft.membership import ChangeKind, ConfChange, MemberChange, changed, with_witnesses
 from redraft.raft.messages import ConfState
 from redraft.raft.progress import ProgressState
-
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.common.clock import Clock
-    from redraft.common.log_throttle import Often
-    from redraft.config.settings import Settings
-    from redraft.node.loop.peer_input import Incoming
-    from redraft.node.peers.fencing import Door
-    from redraft.node.peers.members import Members
-    from redraft.node.peers.metadata_proposals import ConfigChanges
-    from redraft.node.replica.leadership import Leadership
-    from redraft.node.transport.outbox import Peers
-    from redraft.raft.member import RaftNode
-    from redraft.shard.shard import Shard
 
 log = logging.getLogger("redraft.cluster")
 
@@ -73,62 +66,24 @@ MOST_MOVED = 2
 """The most shards whose replicas move at the same time."""
 
 
-class LetsGo(Protocol):
-    """A shard's replica at this node."""
-
-    is_deaf: bool
-    lets_go: bool
-
-    def let_go(self) -> None: ...
-
-
-class HasShard(Protocol):
-    """A node's side of a shard."""
-
-    shard: Shard
-
-
-class Side(Protocol):
-    """What this module needs from a node's side of a shard."""
-
-    leadership: Leadership
-    serves: bool
-    shard: Shard
-
-    @property
-    def replica(self) -> LetsGo: ...
-
-    def stir(self) -> None: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    changes: ConfigChanges
-    clock: Clock
-    config: ConfigGroup
-    door: Door
-    incoming: Incoming
-    members: Members
-    often: Often
-    peers: Peers
-    settings: Settings
-
-    @property
-    def awake(self) -> Sequence[Side]: ...
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
-
-    @property
-    def id(self) -> NodeId: ...
-
-
 class Placing:
     """One node's part in bringing the groups' members in line with the config table."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(
+        self,
+        node: NodeState[Side],
+        changes: ConfigChanges,
+        door: Door,
+        inbound: InboundLinks,
+        members: Members,
+        peers: Peers,
+    ) -> None:
         self._node = node
+        self._changes = changes
+        self._door = door
+        self._inbound = inbound
+        self._members = members
+        self._peers = peers
         self._look_at = 0
         """The tick in which all is looked at next."""
         self._version = 0
@@ -184,13 +139,13 @@ class Placing:
             self._announce()
             if leads:
                 self._rise()
-        now = self._node.door.now
+        now = self._door.now
         if now < self._look_at:
             return
         self._look_at = now + LOOK_TICKS
         self._cut_links()
         table = self._node.config.table
-        self._departing = [*filter(self._node.members.is_gone, self._gone), *(() if table.copies else table.leaving())]
+        self._departing = [*filter(self._members.is_gone, self._gone), *(() if table.copies else table.leaving())]
         if leads:
             self._strike_out()
             self._rise()
@@ -202,18 +157,17 @@ class Placing:
 
     def silent(self) -> list[NodeId]:
         """The nodes that are not heard."""
-        return [node for node in self._node.config.table.nodes if not self._node.members.is_heard(node)]
+        return [node for node in self._node.config.table.nodes if not self._members.is_heard(node)]
 
     def spread(self, gone: Collection[NodeId] = ()) -> bool:
         """Have the next replica moved that is not where it should be, if few are on their way. Returns whether nothing
         needs to move."""
-        node = self._node
         place = self._next_place(gone)
         moving = self._moving()
         # (A shard that is on its way to a node which is gone by now must be sent elsewhere, however many move.)
-        if place is not None and len(moving - {place.group}) < MOST_MOVED and not node.changes.pending():
+        if place is not None and len(moving - {place.group}) < MOST_MOVED and not self._changes.pending():
             log.info("%s", change_in_words(place))
-            node.changes.ask(place, self._log_refusal)
+            self._changes.ask(place, self._log_refusal)
         return place is None and not moving
 
     def _next_place(self, gone: Collection[NodeId]) -> Place | None:
@@ -233,7 +187,7 @@ class Placing:
             for side in node.sides
             if (record := node.config.table.shards.get(side.shard.group)) is not None
             and record.leaving
-            and node.members.is_heard(side.shard.raft.leader_id)
+            and self._members.is_heard(side.shard.raft.leader_id)
         }
 
     def _spread(self) -> None:
@@ -250,12 +204,12 @@ class Placing:
     def _cut_links(self) -> None:
         """Cut the links from removed nodes, once they have had time to learn of their removal and answer their clients.
         Also cut those from non-members that were admitted while their membership was unknown."""
-        members, incoming, now = self._node.members, self._node.incoming, self._node.door.now
+        members, inbound, now = self._members, self._inbound, self._door.now
         last_ticks = LAST_MS // self._node.settings.heartbeat_interval
-        most = {peer: last_ticks for peer in incoming.linked_from() if members.is_gone(peer)}
-        most |= {peer: 1 for peer in incoming.linked_from() if members.is_stranger(peer)}
+        most = {peer: last_ticks for peer in inbound.linked_from() if members.is_gone(peer)}
+        most |= {peer: 1 for peer in inbound.linked_from() if members.is_stranger(peer)}
         self._gone = {peer: self._gone.get(peer, now) for peer in most}
-        incoming.cut([peer for peer, since in self._gone.items() if now - since >= most[peer]])
+        inbound.cut([peer for peer, since in self._gone.items() if now - since >= most[peer]])
 
     def _announce(self) -> None:
         node = self._node
@@ -263,13 +217,13 @@ class Placing:
         if record is None or self._is_announcing:
             return
         # (A node alone that listens at no port has no address.)
-        address = node.members.address(node.id)
+        address = self._members.address(node.id)
         zone = node.settings.zone if node.config.table.level >= REPLICAS else ""
-        said = Announce(node.id, address, node.members.incarnation, node.config.knows, zone)
+        said = Announce(node.id, address, self._members.incarnation, node.config.knows, zone)
         known = (record.address, record.incarnation, record.level, record.zone)
         if known != (said.address, said.incarnation, said.level, said.zone):
             self._is_announcing = True
-            node.changes.ask(said, self._on_announced)
+            self._changes.ask(said, self._on_announced)
 
     def _on_announced(self, error: CommandError | None) -> None:
         self._is_announcing = False
@@ -277,10 +231,9 @@ class Placing:
             self._node.often.warning(log, "", "the cluster does not take what this node says of itself: %s", error)
 
     def _found(self) -> None:
-        node = self._node
-        if not node.changes.pending():
-            records = {each: NodeRecord(node.members.address(each)) for each in sorted(node.members.in_groups())}
-            node.changes.ask(Found(records, len(node.sides), node.members.first_copies), self._log_refusal)
+        if not self._changes.pending():
+            records = {each: NodeRecord(self._members.address(each)) for each in sorted(self._members.in_groups())}
+            self._changes.ask(Found(records, len(self._node.sides), self._members.first_copies), self._log_refusal)
 
     def _strike_out(self) -> None:
         """The config group's leader takes those out of the table who have left all shards.
@@ -299,7 +252,7 @@ class Placing:
                 )
                 self.look_soon()
             elif raft.leader is not None and raft.leader.may_change():
-                self._node.changes.ask(Drop(leaving), self._log_refusal)
+                self._changes.ask(Drop(leaving), self._log_refusal)
 
     def _rise(self) -> None:
         """The config group's leader raises the feature level to the highest that all nodes support. It waits while a
@@ -307,8 +260,8 @@ class Placing:
         table = self._node.config.table
         if self._has_gone_member():
             return
-        if table.common_level() > table.level and not self._node.changes.pending():
-            self._node.changes.ask(Rise(table.common_level()), self._log_refusal)
+        if table.common_level() > table.level and not self._changes.pending():
+            self._changes.ask(Rise(table.common_level()), self._log_refusal)
 
     @staticmethod
     def _log_refusal(error: CommandError | None) -> None:
@@ -323,8 +276,8 @@ class Placing:
         if not table.copies:
             return
         in_turn: Sequence[Side] = ()
-        if node.door.now >= self._tell_again_at:
-            self._tell_again_at = node.door.now + TELL_AGAIN_TICKS
+        if self._door.now >= self._tell_again_at:
+            self._tell_again_at = self._door.now + TELL_AGAIN_TICKS
             in_turn = self._tell_rota.take(node.sides)
         if self._leavers_of != table.version:
             self._leavers_of, self._leavers = table.version, {}
@@ -332,7 +285,7 @@ class Placing:
                 if (record := table.shards.get(side.shard.group)) is not None:
                     for peer in (*record.leaving, *record.left):
                         self._leavers.setdefault(peer, []).append(side)
-        for peer in node.peers.linked_to():
+        for peer in self._peers.linked_to():
             again, told = [*in_turn, *self._leavers.get(peer, ())], self._told_leads.get(peer)
             sides = node.sides if told is None else [*node.awake, *again] if again else node.awake
             told = self._told_leads.setdefault(peer, {})
@@ -343,7 +296,7 @@ class Placing:
                 if raft.leader is None or peer in raft.leader.followers or told.get(group) == raft.term:
                     continue
                 told[group] = raft.term
-                node.peers.tell_lead(peer, group, raft.term)
+                self._peers.tell_lead(peer, group, raft.term)
 
     def _tell_departing(self, peer: NodeId) -> None:
         """Tell a node that leaves the cluster which shards this one leads without it. Else it would stand for election,
@@ -351,7 +304,7 @@ class Placing:
         for side in self._node.sides:
             raft = side.shard.raft
             if raft.leader is not None and peer != raft.id and peer not in raft.leader.followers:
-                self._node.peers.tell_lead(peer, side.shard.group, raft.term)
+                self._peers.tell_lead(peer, side.shard.group, raft.term)
 
     def _let_go(self) -> None:
         """Let go of the shards that this node was taken out of, and say so."""
@@ -369,7 +322,7 @@ class Placing:
                 self._ask_for_newest(side)
             elif node.id in record.left:
                 self._letting_go.add(group)
-                node.changes.ask(Cleared(group, node.id, record.placed), partial(self._on_cleared, group))
+                self._changes.ask(Cleared(group, node.id, record.placed), partial(self._on_cleared, group))
 
     def _has_too_much(self, side: Side, record: ShardRecord) -> bool:
         """Whether this node has data of a shard that it should not have, as far as its table says. Unless the table
@@ -389,7 +342,7 @@ class Placing:
         """Propose a change without effect. Once it is applied here, the local table is at least as new as the
         proposal."""
         self._letting_go.add(side.shard.group)
-        self._node.changes.ask(Rise(FIRST), partial(self._on_newest, side))
+        self._changes.ask(Rise(FIRST), partial(self._on_newest, side))
 
     def _on_newest(self, side: Side, error: CommandError | None) -> None:
         """The table is the newest, unless there is an error: let go of a shard if it still says so."""
@@ -452,11 +405,10 @@ class Placing:
         voter, which then lets go of what it has acknowledged. Where each node holds every shard, the same goes for a
         node that joins and leaves at once, and stops.
         """
-        node = self._node
         applied, newest = side.shard.applied.conf, side.shard.raft.conf
         if side.shard.raft.leader is None or applied.outgoing or newest.outgoing:
             return
-        for leaving in record.leaving or node.config.table.leaving():
+        for leaving in record.leaving or self._node.config.table.leaving():
             is_told = leaving not in record.replicas and leaving not in record.leaving
             if is_told or leaving in {*applied.members(), *newest.members()}:
                 continue
@@ -467,7 +419,7 @@ class Placing:
             elif side.shard.applied.table_version < taken_out_at:
                 self._record_table_version(side)
             else:
-                node.changes.ask(Left(side.shard.group, leaving, record.placed), self._log_refusal)
+                self._changes.ask(Left(side.shard.group, leaving, record.placed), self._log_refusal)
 
     def _record_table_version(self, side: Side) -> None:
         """Put the table's version into the log of a shard that is led here, by a change that changes no member."""
@@ -484,7 +436,7 @@ class Placing:
         """Take the next step of a group that is led here: of a side's shard, or of the config group by way of one."""
         if raft.leader is not None:
             # A forgetful node votes once it has heard from all voters.
-            is_heard = self._node.members.is_heard
+            is_heard = self._members.is_heard
             helpless = () if all(map(is_heard, raft.conf.voters)) else raft.distrusted
             step = next_step(raft.conf, wanted, leaving, self._caught_up(raft), raft.id, helpless)
             if not self._removes_too_soon(raft, step):
@@ -503,7 +455,7 @@ class Placing:
         """Take the next step for a shard that only some nodes hold."""
         raft = side.shard.raft
         if raft.leader is not None:
-            leaving, members = self._node.config.table.leaving(), self._node.members
+            leaving, members = self._node.config.table.leaving(), self._members
             # A forgetful node waits for all voters, even for one that will never be back.
             lost = [each for each in leaving if not members.is_heard(each)] if raft.distrusted else []
             step = next_step_of_shard(raft.conf, record.replicas, self._caught_up(raft), raft.id, lost)
@@ -517,12 +469,12 @@ class Placing:
             for node, progress in raft.leader.followers.items()
             if progress.state is ProgressState.REPLICATE
             and progress.match
-            and self._node.peers.linked(node)
+            and self._peers.linked(node)
             and node not in raft.distrusted
             and node not in self._node.config.table.leaving()
         ]
 
-    def change_members(self, side: HasShard, raft: RaftNode, change: ConfChange) -> Index:
+    def change_members(self, side: Side, raft: RaftNode, change: ConfChange) -> Index:
         """Propose a change of a group that is led here, with the version of the table that it goes by. Returns the
         index of its entry. Raises RaftError."""
         table = self._node.config.table
@@ -541,7 +493,7 @@ class Placing:
 
     def _has_gone_member(self) -> bool:
         """Whether the config group still has a node that is out of the table."""
-        return any(map(self._node.members.is_gone, self._node.config.raft.conf.members()))
+        return any(map(self._members.is_gone, self._node.config.raft.conf.members()))
 
     def _is_answered(self, raft: RaftNode) -> bool:
         """Whether this node leads a group, and a majority has answered it lately. To wait for a lease instead would be

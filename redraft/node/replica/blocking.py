@@ -28,59 +28,31 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from collections.abc import Set as AbstractSet
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from redraft.commands import errors
 from redraft.commands.blocking_pops import asked_again
 from redraft.commands.command import Command, Kind
 from redraft.commands.internal import ALL_WAITS
+from redraft.commands.table import CommandTable
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE, Term
 from redraft.keyspace.waiters import Waiter
 from redraft.levels import OLD_PLACES
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.base.timers import Timer
 from redraft.node.clients.registry import Desk
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
+from redraft.node.replica.proxy_sessions import ProxySessions
+from redraft.node.replica.watches import Watches
+from redraft.node.stats.recorder import Observer
 from redraft.resp.reply import NIL_ARRAY
 from redraft.shard.shard import NOT_PROPOSED, UNKNOWN_OUTCOME
 from redraft.slots import key_slot
 
-if TYPE_CHECKING:
-    from random import Random
-
-    from redraft.commands.table import CommandTable
-    from redraft.common.clock import Clock
-    from redraft.node.base.timers import Timer
-    from redraft.node.replica.watches import Watches
-    from redraft.node.stats.recorder import Observer
-    from redraft.shard.shard import Shard
-
 TOKEN_BITS = 62
 FOLLOW_MS = 5000
 """How long a session follows the log after its leader is lost: it may still tell what has become of the command."""
-
-
-class Refuses(Protocol):
-    """Refuses forwarded commands, so that their nodes send them again."""
-
-    def refuse(self, guest: Session) -> bool: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    clock: Clock
-    desk: Desk
-    observer: Observer
-    place: int
-    random: Random
-    shard: Shard
-    table: CommandTable
-    watches: Watches
-
-    @property
-    def guests(self) -> Refuses: ...
-
-    def stir(self) -> None: ...
 
 
 class Taker(NamedTuple):
@@ -107,8 +79,22 @@ class BlockedCall(NamedTuple):
 class Blocking:
     """The clients of one node that block on one shard."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        state: ShardState,
+        desk: Desk,
+        observer: Observer,
+        proxies: ProxySessions,
+        watches: Watches,
+    ) -> None:
         self._node = node
+        self._state = state
+        self._shard = state.shard
+        self._desk = desk
+        self._observer = observer
+        self._proxies = proxies
+        self._watches = watches
         self._sessions: dict[int, Session] = {}
         self._calls: dict[int, BlockedCall] = {}
         """The command of each wait, as the client sent it: SLOWLOG shows it when the wait is over."""
@@ -123,8 +109,8 @@ class Blocking:
         self._elsewhere: dict[int, Any] = {}
         """Waits at another node that leads, by their tokens: the reply that the log has brought before that node's
         answer."""
-        self._waiter_command = _declared(node, b"redraft|waiter")
-        self._unblock_command = _declared(node, b"redraft|unblock")
+        self._waiter_command = _declared(node.table, b"redraft|waiter")
+        self._unblock_command = _declared(node.table, b"redraft|unblock")
 
     def __len__(self) -> int:
         return len(self._sessions)
@@ -137,7 +123,7 @@ class Blocking:
         session.wait_token = 0
         self._sessions[token] = session
         self._calls[token] = BlockedCall(command, argv, node.clock.monotonic_ns(), began_ms)
-        node.desk.block(
+        self._desk.block(
             session,
             Blocked(
                 "keys",
@@ -151,11 +137,11 @@ class Blocking:
             named = [b"REDRAFT", b"WAITER", b"%d" % token]
             if began_ms and self._keeps_places:
                 named.append(b"%d" % began_ms)
-            batch = node.shard.add_blocking(taker, (self._waiter_command, named), command, argv, session.database)
-            if node.watches.watchers:
-                node.watches.on_batched(command, argv, session.database, batch)
+            batch = self._shard.add_blocking(taker, (self._waiter_command, named), command, argv, session.database)
+            if self._watches.watchers:
+                self._watches.on_batched(command, argv, session.database, batch)
         else:
-            self.on_reply(taker, node.shard.read_blocking(token, taker, command, argv, session.database))
+            self.on_reply(taker, self._shard.read_blocking(token, taker, command, argv, session.database))
 
     def on_reply(self, taker: Taker, reply: Any) -> None:
         """A command was executed: `reply` is its reply, or the Waiter if it blocks."""
@@ -170,7 +156,7 @@ class Blocking:
             self._finish(token, reply)
         elif token in self._sessions and token not in self._following and reply.timeout_ms:
             deadline_ns = self._node.clock.monotonic_ns() + reply.timeout_ms * 1_000_000
-            self._timers[token] = self._node.desk.timers.at(deadline_ns, lambda: self._end(token, b"TIMEOUT"))
+            self._timers[token] = self._desk.timers.at(deadline_ns, lambda: self._end(token, b"TIMEOUT"))
 
     def on_served(self, ended: list[tuple[int, Any]]) -> None:
         """Waits have ended: (token, reply) of each. A Waiter in place of a reply means that a new leader has ended the
@@ -205,7 +191,7 @@ class Blocking:
     def clear(self) -> None:
         """This node leads from now on: end the waits that earlier leaders, or an earlier life of this node, have left
         behind, also those whose beginning is in the log and not applied yet."""
-        shard = self._node.shard
+        shard = self._shard
         self._term = shard.raft.term
         self._keeps_places = self._node.table.level >= OLD_PLACES
         if not (shard.raft.is_alone and shard.has_applied_earlier_terms()) or shard.keyspace.waiters.replicated():
@@ -222,7 +208,7 @@ class Blocking:
     def begin_reads_again(self, have_moved: Callable[[list[bytes]], bool] | None = None) -> None:
         """Have reads that block here look again: those whose keys `have_moved`, or else all, since this node no longer
         leads or gets other data. No log knows of their waits."""
-        keyspace = self._node.shard.keyspace
+        keyspace = self._shard.keyspace
         for token in list(self._sessions):
             waiter = keyspace.waiters.by_token.get(token)
             if waiter is not None and waiter.local and (have_moved is None or have_moved(waiter.keys)):
@@ -246,20 +232,20 @@ class Blocking:
         what the wait was, if it had begun. `has_moved`: it is a read whose slots have moved."""
         call = self._calls.get(token)
         session = self._forget(token)
-        if session is None or ((waiter is None or not waiter.local) and self._node.guests.refuse(session)):
+        if session is None or ((waiter is None or not waiter.local) and self._proxies.refuse(session)):
             return
         if call is not None and call.ends is not NO_REPLY:
-            self._node.desk.unblock(session, call.ends)
+            self._desk.unblock(session, call.ends)
             return
         # A guest's own node cannot repeat a read, since it does not know what `$` stood for. So the guest follows its
         # keys when they move, but its wait ends with this node's leadership.
         if call is None or (session.is_guest and not has_moved):
-            self._node.desk.unblock(session, CommandError(errors.UNBLOCKED_BY_CHANGE))
+            self._desk.unblock(session, CommandError(errors.UNBLOCKED_BY_CHANGE))
             return
         passed_ms = (self._node.clock.monotonic_ns() - call.since_ns) // 1_000_000
         session.wait_began_ms = call.began_ms if waiter is None else waiter.began_ms
         session.backlog.appendleft(asked_again(call.argv if waiter is None else waiter.argv, passed_ms))
-        self._node.desk.unblock(session, NO_REPLY)
+        self._desk.unblock(session, NO_REPLY)
 
     def expect_elsewhere(self, token: int) -> None:
         """Note that a wait with this token may begin at the leader."""
@@ -272,14 +258,13 @@ class Blocking:
     def follow_log(self, session: Session, token: int, term: Term, call: BlockedCall, ended: Any = NO_REPLY) -> None:
         """A session's blocking command was given to a leader in a term, and that leader is lost: follow the log.
         `ended` is the reply that the log has brought already, if any."""
-        node = self._node
         self._sessions[token] = session
         self._calls[token] = call
         if ended is not NO_REPLY:
             self.on_served([(token, ended)])
             return
         self._following[token] = term
-        node.desk.block(
+        self._desk.block(
             session,
             Blocked(
                 "keys",
@@ -288,8 +273,8 @@ class Blocking:
                 on_cancel=lambda: self._give_up(token),
             ),
         )
-        deadline_ns = node.clock.monotonic_ns() + FOLLOW_MS * 1_000_000
-        self._timers[token] = node.desk.timers.at(
+        deadline_ns = self._node.clock.monotonic_ns() + FOLLOW_MS * 1_000_000
+        self._timers[token] = self._desk.timers.at(
             deadline_ns, lambda: self._finish(token, CommandError(UNKNOWN_OUTCOME))
         )
 
@@ -305,7 +290,7 @@ class Blocking:
     def on_log_skipped(self) -> None:
         """A snapshot was installed: waits that do not stand in it have ended in the part of the log that this node does
         not see, or are still to begin."""
-        waiting = self._node.shard.keyspace.waiters.by_token
+        waiting = self._shard.keyspace.waiters.by_token
         for token in [token for token in self._following if token not in waiting]:
             self._finish(token, CommandError(UNKNOWN_OUTCOME))
         for token, ended in self._elsewhere.items():
@@ -316,16 +301,9 @@ class Blocking:
         call = self._calls.get(token)
         session = self._forget(token)
         if session is not None:
-            if (
-                call is not None
-                and call.command is not None
-                and reply is not NIL_ARRAY
-                and not self._node.observer.slow_ns
-            ):
-                self._node.observer.on_slow(
-                    session, call.command, call.argv, 0
-                )  # waiting does not count as execution time
-            self._node.desk.unblock(session, reply)
+            if call is not None and call.command is not None and reply is not NIL_ARRAY and not self._observer.slow_ns:
+                self._observer.on_slow(session, call.command, call.argv, 0)  # waiting does not count as execution time
+            self._desk.unblock(session, reply)
 
     def _forget(self, token: int) -> Session | None:
         timer = self._timers.pop(token, None)
@@ -337,7 +315,7 @@ class Blocking:
 
     def _end(self, token: int, reason: bytes) -> None:
         """End a wait early, unless it is served first. `reason` is TIMEOUT, ERROR or CHANGE."""
-        keyspace = self._node.shard.keyspace
+        keyspace = self._shard.keyspace
         waiter = keyspace.waiters.by_token.get(token)
         reply = CommandError(errors.UNBLOCKED) if reason == b"ERROR" else NIL_ARRAY
         if waiter is not None and waiter.local:
@@ -349,14 +327,14 @@ class Blocking:
         self._log_end(token, reason)
 
     def _log_end(self, token: int, reason: bytes) -> None:
-        self._node.shard.add_write(None, self._unblock_command, [b"REDRAFT", b"UNBLOCK", b"%d" % token, reason], 0)
-        self._node.stir()
+        self._shard.add_write(None, self._unblock_command, [b"REDRAFT", b"UNBLOCK", b"%d" % token, reason], 0)
+        self._state.stir()
 
     def end_and_tell(self, session: Session, asker: Session, *, by_error: bool) -> bool:
         """End a session's wait by a log entry, whose reply tells `asker` whether it ended the wait or an element came
         first. Returns False if no entry from this node can end the wait."""
         token = next((token for token, each in self._sessions.items() if each is session), 0)
-        shard = self._node.shard
+        shard = self._shard
         waiter = shard.keyspace.waiters.by_token.get(token)
         leader = shard.raft.leader
         is_told = leader is not None and leader.transferee == NO_NODE  # else the entry would be refused
@@ -366,7 +344,7 @@ class Blocking:
             return False  # a seal is on its way, which ends the wait before the entry could
         argv = [b"REDRAFT", b"UNBLOCK", b"%d" % token, b"ERROR" if by_error else b"TIMEOUT"]
         shard.add_write(asker.taker_of(shard.batch), self._unblock_command, argv, 0)
-        self._node.stir()
+        self._state.stir()
         return True
 
     def give_up(self) -> None:
@@ -392,7 +370,7 @@ class Blocking:
             assert session.blocked is not None
             command = self._calls[token].command if token in self._calls else None
             if session.is_guest and session.whole is None and command is not None and command.kind is Kind.DATA_WRITE:
-                assert session.side == self._node.place, "a guest's pop waits in a shard that its node has not asked"
+                assert session.side == self._state.place, "a guest's pop waits in a shard that its node has not asked"
 
 
 def end_early(desk: Desk, session: Session, *, by_error: bool) -> bool:
@@ -419,7 +397,7 @@ def _slots(call: BlockedCall | None) -> set[int]:
         return set()  # it will be refused
 
 
-def _declared(node: Host, name: bytes) -> Command:
-    command = node.table.find(name)
+def _declared(table: CommandTable, name: bytes) -> Command:
+    command = table.find(name)
     assert command is not None
     return command

@@ -15,16 +15,9 @@ Invariant: a database has one slice under way.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
-
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.pause import Pause
 from redraft.shard.batch import Batch
-
-if TYPE_CHECKING:
-    from redraft.commands.table import CommandTable
-    from redraft.config.settings import Settings
-    from redraft.node.clients.pause import Pause
-    from redraft.node.replica.shard_clock import Clocks
-    from redraft.shard.shard import Shard
 
 INTERVAL_MS = 10
 """The time between two checks for expired keys, if one slice was enough last time."""
@@ -35,24 +28,14 @@ SLICE_NS = 4_000_000
 """How long a slice should take: nobody is served meanwhile."""
 
 
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    clocks: Clocks
-    governs: bool
-    loading: bool
-    pause: Pause
-    settings: Settings
-    shard: Shard
-    steady_ms: int
-    table: CommandTable
-
-
 class Reaper:
     """Removes keys whose time is over, while this node governs (`leadership`)."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[ShardState], state: ShardState, pause: Pause) -> None:
         self._node = node
+        self._state = state
+        self._shard = state.shard
+        self._pause = pause
         self._looked_ms = node.steady_ms
         self._behind: set[int] = set()
         """The databases in which more was due than their last slice holds."""
@@ -84,15 +67,15 @@ class Reaper:
             self._held.clear()
             return
         self._looked_ms = node.steady_ms
-        clock_ms = node.shard.present.clock_ms
-        databases = node.shard.keyspace.databases
+        clock_ms = self._shard.present.clock_ms
+        databases = self._shard.keyspace.databases
         self._behind.intersection_update(databases)  # a keyspace that was read anew has not made the empty ones
         for number, database in databases.items():
             if self._is_under_way(number):
                 continue
             # Receipts go with any database's keys.
             has_keys_to_remove = node.settings.active_expire and database.is_due(clock_ms)
-            if has_keys_to_remove or (not number and node.shard.keyspace.receipts.is_due(clock_ms)):
+            if has_keys_to_remove or (not number and self._shard.keyspace.receipts.is_due(clock_ms)):
                 self.reap(number)
             else:
                 self._behind.discard(number)
@@ -100,7 +83,7 @@ class Reaper:
                     self._held[number] = len(database.deadlines)
 
     def _may_reap(self) -> bool:
-        return self._node.governs and not self._node.pause.in_force
+        return self._state.governs and not self._pause.in_force
 
     def _is_under_way(self, number: int) -> bool:
         batch = self._under_way.get(number)
@@ -109,19 +92,18 @@ class Reaper:
     def reap(self, number: int) -> Batch:
         """Propose the removal of a database's expired keys, and return its batch. While clients are paused nothing is
         removed, and the entry only advances the time."""
-        node = self._node
         self._measure()
-        database = node.shard.keyspace.database(number)
-        due, held = database.count_due(node.shard.present.clock_ms), len(database.deadlines)
+        database = self._shard.keyspace.database(number)
+        due, held = database.count_due(self._shard.present.clock_ms), len(database.deadlines)
         come = held - self._held.get(number, held)
-        count = 0 if node.pause.in_force else min(max(due, FEW_KEYS), max(self._most_keys, come + come // 4))
+        count = 0 if self._pause.in_force else min(max(due, FEW_KEYS), max(self._most_keys, come + come // 4))
         self._held[number] = held - min(due, count)
         self._slice_keys = count
         if due > count + FEW_KEYS:
             self._behind.add(number)
         else:
             self._behind.discard(number)
-        batch = node.shard.add_write(None, self._command, [b"REDRAFT", b"REAP", b"%d" % count], number)
+        batch = self._shard.add_write(None, self._command, [b"REDRAFT", b"REAP", b"%d" % count], number)
         self._under_way[number] = batch
         return batch
 

@@ -34,22 +34,19 @@ import enum
 import logging
 from collections.abc import Callable, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 from redraft.errors import DamagedDataError
 from redraft.ids import Index, NodeId
 from redraft.keyspace.flush import RecordWriter
 from redraft.keyspace.keyspace import Keyspace
 from redraft.node.base.integrity import Integrity, image_name
+from redraft.node.base.jobs import Jobs
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.replica.leadership import Leadership
 from redraft.node.replica.log_retention import LogRetention, ShardLog
 from redraft.raft.messages import SnapshotMeta
-from redraft.shard.shard import AppliedPoint, FlushPoint, Shard
-
-if TYPE_CHECKING:
-    from redraft.common.clock import Clock
-    from redraft.config.settings import Settings
-    from redraft.node.base.jobs import Jobs
-    from redraft.node.replica.leadership import Leadership
+from redraft.shard.shard import AppliedPoint, FlushPoint
 
 log = logging.getLogger("redraft.flush")
 
@@ -82,38 +79,6 @@ class FlushQueue:
         self._queued.pop(flusher, None)
         for on_turn in islice(self._queued.values(), MOST_FLUSHES - 1, MOST_FLUSHES):
             on_turn()
-
-
-class HasDisk(Protocol):
-    """Monitors the free space on this node's disk."""
-
-    is_full: bool
-
-
-class HasFlusher(Protocol):
-    """A node's side of a shard."""
-
-    flusher: Flusher
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    clock: Clock
-    flush_queue: FlushQueue
-    jobs: Jobs
-    leadership: Leadership
-    now_ms: int
-    on_flushed: Callable[[], None]
-    settings: Settings
-
-    @property
-    def disk_watch(self) -> HasDisk: ...
-
-    @property
-    def sides(self) -> Sequence[HasFlusher]: ...
-
-    def visit(self) -> None: ...
 
 
 class ImageWriter(RecordWriter, Protocol):
@@ -183,10 +148,25 @@ class Flusher:
     """Flushes of one shard."""
 
     def __init__(
-        self, node: Host, shard: Shard, storage: ShardStorage, retention: LogRetention, integrity: Integrity
+        self,
+        node: NodeState[ShardState],
+        state: ShardState,
+        flush_queue: FlushQueue,
+        flushers: Sequence[Flusher],
+        jobs: Jobs,
+        leadership: Leadership,
+        storage: ShardStorage,
+        retention: LogRetention,
+        integrity: Integrity,
     ) -> None:
         self._node = node
-        self._shard = shard
+        self._state = state
+        self._shard = state.shard
+        self._flush_queue = flush_queue
+        self._flushers = flushers
+        self._jobs = jobs
+        self._leadership = leadership
+        shard = self._shard
         self._storage = storage
         self.phase = Phase.IDLE
         self.writer: ImageWriter | None = None
@@ -236,7 +216,7 @@ class Flusher:
 
     def _flush_early(self) -> None:
         self.request()
-        self._node.visit()
+        self._state.visit()
 
     def has_stable_image(self) -> bool:
         """Whether this node has an image of the shard that is not about to be replaced."""
@@ -263,7 +243,7 @@ class Flusher:
                 found.append(DamagedDataError(str(error)))
 
         def on_computed() -> None:
-            self._node.visit()  # the shard may have begun to rest
+            self._state.visit()  # the shard may have begun to rest
             self._digests -= 1
             if isinstance(found[0], DamagedDataError):
                 self.on_image_damaged(found[0])
@@ -271,7 +251,7 @@ class Flusher:
             else:
                 on_done(found[0])
 
-        self._node.jobs.add(run, on_computed)
+        self._jobs.add(run, on_computed)
 
     def on_image_damaged(self, error: DamagedDataError) -> None:
         """Reading or changing the image has found that it is damaged: make a new one of what is in memory."""
@@ -287,9 +267,9 @@ class Flusher:
         self._break_off()
         self._shard.break_off_flush()
         self._wanted = True
-        self._node.leadership.give_up()
+        self._leadership.give_up()
         if shared := self._storage.shared_files():
-            for other in (side.flusher for side in self._node.sides):
+            for other in self._flushers:
                 if shared & other._storage.shared_files():
                     other._on_shared_files_damaged(error)
 
@@ -313,7 +293,7 @@ class Flusher:
             return
         if self.phase is Phase.IDLE and (self._wanted or self._is_queued or self._due()):
             self._is_queued = True
-            self._node.flush_queue.join(self, self._node.visit)
+            self._flush_queue.join(self, self._state.visit)
             if self._may_begin():
                 self._begin()
         if self.phase is Phase.WRITING:
@@ -327,7 +307,7 @@ class Flusher:
 
     def _may_begin(self) -> bool:
         """The repair of a log does not wait in the queue: shards ahead of it may be waiting for that repair."""
-        return self.gap_end > 0 or not self._node.flush_queue.holds_back(self)
+        return self.gap_end > 0 or not self._flush_queue.holds_back(self)
 
     def run_to_end(self) -> None:
         """Flush everything now, in this thread (SHUTDOWN). Raises StorageError."""
@@ -374,12 +354,12 @@ class Flusher:
 
     def _leave_queue(self) -> None:
         self._is_queued = False
-        self._node.flush_queue.leave(self)
+        self._flush_queue.leave(self)
 
     def _finish_writing(self) -> None:
         while self._shard.flush is not None and self.phase is Phase.WRITING:
             self._write_slice(spares_digests=False)
-        self._node.jobs.finish()
+        self._jobs.finish()
 
     def _due(self) -> bool:
         """Whether enough was logged, or enough keys are dirty, to begin a flush."""
@@ -428,7 +408,7 @@ class Flusher:
         """Another shard has found damage, and shares files with this one."""
         if self._shard.flushed:  # else this node has let go of the shard meanwhile
             self.on_image_damaged(error)
-            self._node.visit()
+            self._state.visit()
 
     def _write_slice(self, *, spares_digests: bool = True) -> None:
         flush = self._shard.flush
@@ -453,10 +433,10 @@ class Flusher:
             except DamagedDataError as error:
                 self._damage = error
 
-        self._node.jobs.add(finish, self._on_finished)
+        self._jobs.add(finish, self._on_finished)
 
     def _on_finished(self) -> None:
-        self._node.visit()  # another flush may be wanted, and the shard may have begun to rest
+        self._state.visit()  # another flush may be wanted, and the shard may have begun to rest
         self._leave_queue()
         point = self._point
         assert point is not None
@@ -491,11 +471,11 @@ class Flusher:
             self._wanted = True
         for callback in done:
             callback()
-        self._node.on_flushed()
+        self._state.flushed.emit()
 
     def _compact_log(self, flushed: Index) -> None:
         """Let go of the log that the image has and no follower is likely to need."""
-        end = self._retention.compaction_index(self._log, is_disk_full=self._node.disk_watch.is_full)
+        end = self._retention.compaction_index(self._log, is_disk_full=self._node.is_disk_full)
         if self.gap_end <= flushed:
             end, self.gap_end = max(end, self.gap_end), Index(0)
         if end > 0:

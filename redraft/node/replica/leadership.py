@@ -28,31 +28,25 @@ anything else is executed.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING, Protocol
 
 from msgspec import structs
 
 from redraft.ids import NO_NODE, NodeId, Term
 from redraft.levels import STREAM_NODES
+from redraft.node.base.events import Event
 from redraft.node.base.read_permit import ALWAYS, Permission, Right
+from redraft.node.base.state import NodeState, ShardState
 from redraft.node.base.timers import Timer
+from redraft.node.clients.registry import Desk
+from redraft.node.peers.clock_offsets import WallClocks
 from redraft.node.replica.leader_history import LeadChanges
+from redraft.node.replica.shard_clock import Clocks
+from redraft.node.transport.outbox import Peers
 from redraft.raft.errors import RaftError
+from redraft.raft.member import RaftNode
 from redraft.raft.progress import ProgressState
 from redraft.values.thresholds import FIRST_FIELDS, Thresholds
-
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.commands.table import CommandTable
-    from redraft.common.clock import Clock
-    from redraft.config.settings import Settings
-    from redraft.node.clients.registry import Desk
-    from redraft.node.replica.shard_clock import Clocks
-    from redraft.node.transport.outbox import Peers
-    from redraft.raft.member import RaftNode
-    from redraft.shard.shard import Shard
 
 log = logging.getLogger("redraft.node")
 
@@ -68,52 +62,30 @@ HOLD_NS = 3_000_000
 """The longest that followers do not hear of a commit because more entries are expected."""
 
 
-class Proposes(Protocol):
-    """Makes log entries of what was gathered."""
-
-    def propose(self, *, everything: bool = False) -> None: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    clock: Clock
-    clocks: Clocks
-    config: ConfigGroup
-    desk: Desk
-    governs: bool
-    loading: bool
-    peers: Peers
-    serves: bool
-    settings: Settings
-    shard: Shard
-    state_ms: int
-    steady_ms: int
-    table: CommandTable
-
-    @property
-    def replica(self) -> Proposes: ...
-
-    @property
-    def reads(self) -> Hears: ...
-
-    @property
-    def id(self) -> NodeId: ...
-
-    def visit(self) -> None: ...
-
-
-class Hears(Protocol):
-    """Knows how long the leader has been silent."""
-
-    def silent_ms(self) -> int: ...
+AGAIN_NS = 5_000_000_000
+"""The pause after a first attempt to hand over. It doubles each time, since an attempt that fails costs writes."""
+MOST_AGAIN_NS = 32 * AGAIN_NS
 
 
 class Leadership:
     """What one node knows of who leads its shard. It sets `Node.governs` and `Node.serves`."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        state: ShardState,
+        clocks: Clocks,
+        desk: Desk,
+        peers: Peers,
+        wall_clocks: WallClocks,
+    ) -> None:
         self._node = node
+        self._state = state
+        self._shard = state.shard
+        self._clocks = clocks
+        self._desk = desk
+        self._peers = peers
+        self._wall_clocks = wall_clocks
         self.lease_until_ns = 0
         """Monotonic; FOREVER_NS for a node that is alone."""
         self._clock_due_ns = CLOCK_NS
@@ -123,16 +95,16 @@ class Leadership:
         self._leader_and_term = (NO_NODE, Term(0))
         """The leader and the term when this was last looked at."""
         self._commit_timer = Timer(lambda: None)
-        self.on_lost: list[Callable[[], None]] = []
+        self.lost: Event[[]] = Event()
         """Called in order when this node no longer leads, before anything else is executed."""
-        self.on_lost_by: list[Callable[[NodeId], None]] = []
+        self.peer_deposed: Event[[NodeId]] = Event()
         """Called when another node no longer leads."""
-        self.on_won: list[Callable[[], None]] = []
+        self.won: Event[[]] = Event()
         """Called when this node has begun to lead."""
-        self.on_taking_charge: Callable[[], None] = lambda: None
+        self.became_ready: Event[[]] = Event()
         """Called when this node begins to govern or to serve, also after a rest, and before it executes what was
         held."""
-        self.on_looked: Callable[[], None] = lambda: None
+        self.refreshed: Event[[]] = Event()
         """Called after each check of who leads, whether or not the leader has changed."""
         self.changes = LeadChanges()
         self._gives_up = False
@@ -142,65 +114,69 @@ class Leadership:
         self._heir = NO_NODE
         """The node that shall lead the shard as soon as the scripts that wait here are proposed."""
         self._heir_waits_until_ns = 0
+        self._hands_over_ns = 0
+        """The earliest time at which this node may try to hand over again."""
+        self._again_ns = AGAIN_NS
+        """The pause after the next attempt to hand over."""
+        self.transferring: Event[[]] = Event()
+        """Leadership is about to be transferred, so all batched writes must be proposed now."""
 
     def follow(self) -> None:
         """Look at who leads, and whether this node governs and serves."""
         node = self._node
         if node.loading:
             return
-        raft = node.shard.raft
+        raft = self._shard.raft
         led = (raft.leader_id, raft.term)
         if led != self._leader_and_term:
             before, self._leader_and_term = self._leader_and_term, led
             self._on_leader_changed(*before)
         leader, alone = raft.leader, raft.is_alone
         serves = governs = (
-            leader is not None and not self.hands_over() and node.shard.applied.index >= leader.first_index
+            leader is not None and not self.hands_over() and self._shard.applied.index >= leader.first_index
         )
         self.lease_until_ns = FOREVER_NS if alone else raft.lease_until_ms * 1_000_000
         if serves and not alone:
             serves = node.clock.monotonic_ns() < self.lease_until_ns
         self.standing = _ALONE if serves and alone else None
-        if serves != node.serves or governs != node.governs:
-            takes_charge = serves or (governs and not node.governs)
-            node.serves, node.governs = serves, governs
+        if serves != self._state.serves or governs != self._state.governs:
+            takes_charge = serves or (governs and not self._state.governs)
+            self._state.serves, self._state.governs = serves, governs
             if takes_charge:
-                node.shard.present.set_clock(node.clocks.now_ms())
-                self.on_taking_charge()
+                self._shard.present.set_clock(self._clocks.now_ms())
+                self.became_ready.emit()
             if governs and self._lacks_earlier:
                 self._lacks_earlier = False
                 self._follow_settings()
-        self.on_looked()
+        self.refreshed.emit()
 
     def permission(self) -> Permission | None:
         """The leader's permission to execute the commands that were read before now; None if it does not serve."""
-        node = self._node
-        if not node.serves:
+        if not self._state.serves:
             return None
-        moment = next(node.desk.moments)
-        now_ns = node.clock.monotonic_ns()
+        moment = next(self._desk.moments)
+        now_ns = self._node.clock.monotonic_ns()
         if now_ns >= self.lease_until_ns:
             self.follow()
         if now_ns >= self._clock_due_ns:
             self._clock_due_ns = now_ns + CLOCK_NS
-            node.shard.present.set_clock(node.clocks.now_ns(now_ns) // 1_000_000)
-        return Permission(_LEADER, moment) if node.serves else None
+            self._shard.present.set_clock(self._clocks.now_ns(now_ns) // 1_000_000)
+        return Permission(_LEADER, moment) if self._state.serves else None
 
     def is_lost(self) -> bool:
         """Whether this node has lost leadership and `on_lost` has not been called yet."""
-        return self._leader_and_term[0] == self._node.id and self._node.shard.raft.leader is None
+        return self._leader_and_term[0] == self._node.id and self._shard.raft.leader is None
 
     def hold_commit(self) -> None:
         """More writes follow: send followers the commit index with the next entry, or after `HOLD_NS` at the latest."""
-        node = self._node
-        raft = node.shard.raft
+        raft = self._shard.raft
         raft.hold_commit()
         self._commit_timer.cancel()
-        self._commit_timer = node.desk.timers.at(node.clock.monotonic_ns() + HOLD_NS, self._tell_commit)
+        self._commit_timer = self._desk.timers.at(self._node.clock.monotonic_ns() + HOLD_NS, self._tell_commit)
 
     def _tell_commit(self) -> None:
-        self._node.shard.raft.tell_commit()
-        self._node.visit()
+        self._shard.raft.tell_commit()
+        self._state.visit()
 
     def hand_over(self, raft: RaftNode, to: NodeId) -> None:
         """Have another member lead a group. Raises RaftError.
@@ -208,12 +184,11 @@ class Leadership:
         What came in before is proposed before, since Raft takes nothing more; what comes in from now on is held for the
         successor.
         """
-        node = self._node
-        self._gives_up = self._gives_up or raft is node.shard.raft
-        node.replica.propose(everything=True)
-        if raft is node.shard.raft and node.shard.waits_to_try():
+        self._gives_up = self._gives_up or raft is self._shard.raft
+        self.transferring.emit()
+        if raft is self._shard.raft and self._shard.waits_to_try():
             if self._heir == NO_NODE:
-                self._heir_waits_until_ns = node.clock.monotonic_ns() + SCRIPTS_NS
+                self._heir_waits_until_ns = self._node.clock.monotonic_ns() + SCRIPTS_NS
             self._heir = to
         else:
             raft.transfer_leader(to)
@@ -221,18 +196,18 @@ class Leadership:
 
     def hands_over(self) -> bool:
         """Whether the shard's lead is being handed over: what comes in is the successor's to execute."""
-        leader = self._node.shard.raft.leader
+        leader = self._shard.raft.leader
         return leader is not None and (leader.transferee != NO_NODE or self._heir != NO_NODE)
 
     def tick(self) -> None:
         """A Raft tick: carry out a hand-over that has waited for scripts, once they are proposed or time is up."""
-        heir, node = self._heir, self._node
+        heir = self._heir
         if heir == NO_NODE:
             return
-        node.replica.propose(everything=True)
-        raft = node.shard.raft
-        is_late = node.clock.monotonic_ns() >= self._heir_waits_until_ns
-        if raft.leader is None or is_late or not node.shard.waits_to_try():
+        self.transferring.emit()
+        raft = self._shard.raft
+        is_late = self._node.clock.monotonic_ns() >= self._heir_waits_until_ns
+        if raft.leader is None or is_late or not self._shard.waits_to_try():
             self._heir = NO_NODE
             if raft.leader is not None:
                 with suppress(RaftError):
@@ -240,7 +215,7 @@ class Leadership:
 
     def give_up(self) -> None:
         """Transfer this shard and the config group, where this node leads them, to the most up-to-date of `heirs`."""
-        for raft in (self._node.shard.raft, self._node.config.raft):
+        for raft in (self._shard.raft, self._node.config.raft):
             if heirs := self.heirs(raft):
                 with suppress(RaftError):
                     self.hand_over(raft, max(heirs)[1])
@@ -252,9 +227,9 @@ class Leadership:
         if leader is None:
             return []
         table = self._node.config.table
-        record = table.shards.get(self._node.shard.group)
+        record = table.shards.get(self._shard.group)
         leaving = {*table.leaving()}
-        if record is not None and raft is self._node.shard.raft:
+        if record is not None and raft is self._shard.raft:
             leaving.update(record.leaving)
         return [
             (progress.match, node)
@@ -263,7 +238,7 @@ class Leadership:
             and raft.conf.is_voter(node)
             and node not in leaving
             and node not in raft.distrusted
-            and self._node.peers.linked(node)
+            and self._peers.linked(node)
         ]
 
     def _on_leader_changed(self, before: NodeId, term: Term) -> None:
@@ -272,27 +247,25 @@ class Leadership:
         if before != NO_NODE:
             self.changes.on_ended(
                 node.steady_ms, before, here=before == node.id, handed_over=self._gives_up,
-                silent_ms=node.reads.silent_ms() if node.shard.is_held else 0,  # it has nothing to say to others
+                silent_ms=self._state.leader_silent_ms() if self._shard.is_held else 0,  # it has nothing to say to others
                 patience_ms=node.settings.election_timeout,
             )  # fmt: skip
             self._gives_up = False
         if leader_id != NO_NODE:
-            reason = self.changes.on_begun(node.state_ms, node.steady_ms, leader_id, new_term)
-            log.info("shard %d: node %d leads (term %d): %s", node.shard.group, leader_id, new_term, reason)
+            reason = self.changes.on_begun(self._state.state_ms, node.steady_ms, leader_id, new_term)
+            log.info("shard %d: node %d leads (term %d): %s", self._shard.group, leader_id, new_term, reason)
         elif before != NO_NODE:
-            log.info("shard %d: node %d leads no more (term %d)", node.shard.group, before, new_term)
+            log.info("shard %d: node %d leads no more (term %d)", self._shard.group, before, new_term)
         if before == node.id:
-            node.serves = node.governs = False
+            self._state.serves = self._state.governs = False
             self.standing = None
-            for tell in self.on_lost:
-                tell()
+            self.lost.emit()
         elif before != NO_NODE:
-            for tell_of in self.on_lost_by:
-                tell_of(before)
+            self.peer_deposed.emit(before)
         if leader_id == node.id:
-            for tell in self.on_won:
-                tell()
-            self._lacks_earlier = not node.shard.has_applied_earlier_terms()
+            self._hands_over_ns, self._again_ns = 0, AGAIN_NS
+            self.won.emit()
+            self._lacks_earlier = not self._shard.has_applied_earlier_terms()
             self._follow_settings()
 
     def _follow_settings(self) -> None:
@@ -302,7 +275,7 @@ class Leadership:
 
     def refresh_thresholds(self) -> None:
         """The leader or the feature level may have changed: log this node's thresholds if they differ."""
-        if self._thresholds() != self._node.shard.keyspace.thresholds:
+        if self._thresholds() != self._shard.keyspace.thresholds:
             self.follow_thresholds()
 
     def follow_thresholds(self) -> None:
@@ -315,7 +288,7 @@ class Leadership:
             if node.config.table.level < STREAM_NODES:
                 limits = limits[:FIRST_FIELDS]
             argv = [b"REDRAFT", b"THRESHOLDS", *(b"%d" % limit for limit in limits)]
-            node.shard.add_write(None, command, argv, 0)
+            self._shard.add_write(None, command, argv, 0)
 
     def _thresholds(self) -> Thresholds:
         settings = self._node.settings
@@ -325,7 +298,28 @@ class Leadership:
     def _follow_databases(self) -> None:
         """Log this leader's number of databases, if the keyspace has another."""
         node = self._node
-        if node.settings.databases != node.shard.keyspace.limit:
+        if node.settings.databases != self._shard.keyspace.limit:
             command = node.table.find(b"redraft|databases")
             assert command is not None
-            node.shard.add_write(None, command, [b"REDRAFT", b"DATABASES", b"%d" % node.settings.databases], 0)
+            self._shard.add_write(None, command, [b"REDRAFT", b"DATABASES", b"%d" % node.settings.databases], 0)
+
+    def check_wall_clock(self) -> None:
+        """Transfer leadership, with backoff, while this node's wall clock disagrees with the majority's."""
+        walls = self._wall_clocks
+        if walls.is_wrong and self._shard.raft.leader is not None and walls.ticked_ns >= self._hands_over_ns:
+            self._transfer_to_correct_clock(walls.ticked_ns)
+
+    def _transfer_to_correct_clock(self, now_ns: int) -> None:
+        """Transfer leadership to a node whose clock is right, if there is one."""
+        raft = self._shard.raft
+        right = [(match, heir) for match, heir in self.heirs(raft) if self._wall_clocks.is_right(heir)]
+        if not right or raft.leader is None or self.hands_over():
+            return
+        self._hands_over_ns = now_ns + self._again_ns
+        self._again_ns = min(2 * self._again_ns, MOST_AGAIN_NS)
+        heir = max(right)[1]
+        log.warning("this node's wall clock is wrong: node %d is to lead", heir)
+        try:
+            self.hand_over(raft, heir)
+        except RaftError as error:
+            log.info("node %d cannot lead in its place: %s", heir, error)

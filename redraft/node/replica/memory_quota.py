@@ -22,13 +22,13 @@ limit or of the policy, and when the node begins to govern or to serve.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from redraft.commands import errors
-from redraft.config.settings import Settings
 from redraft.node.base.slot_map import place_of
+from redraft.node.base.state import NodeState, ShardState
 from redraft.node.replica.duplicate_keys import DuplicateKeys
-from redraft.shard.shard import Shard
+from redraft.node.replica.eviction_hold import EvictionHold
 
 ANY_BYTES = 1 << 62
 RESERVE = 16
@@ -48,37 +48,23 @@ class Seen(NamedTuple):
     keys: int
 
 
-class Side(Protocol):
-    """A node's side of a shard."""
-
-    room: Room
-    shard: Shard
-    governs: bool
-
-    def visit(self) -> None:
-        """Have the next tick look at this side."""
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    duplicates: DuplicateKeys
-    settings: Settings
-    shard: Shard
-    governs: bool
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
-
-    def evictable_bytes(self) -> int:
-        """The bytes of the keys that may be evicted."""
-
-
 class Room:
     """How much more the clients of one node may write."""
 
-    def __init__(self, host: Host) -> None:
-        self._host = host
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        state: ShardState,
+        duplicates: DuplicateKeys,
+        eviction_hold: EvictionHold,
+        rooms: Sequence[Room],
+    ) -> None:
+        self._node = node
+        self._state = state
+        self._shard = state.shard
+        self._duplicates = duplicates
+        self._eviction_hold = eviction_hold
+        self._rooms = rooms
         self.left_bytes = ANY_BYTES
         """A write is let in without a look while the open batch has logged less than this."""
         self.over_bytes = 0
@@ -97,36 +83,36 @@ class Room:
             self.left_bytes = 0
 
     def _look_at_memory(self) -> None:
-        host = self._host
-        limit = host.settings.maxmemory
+        node = self._node
+        limit = node.settings.maxmemory
         self._seen = None
         if limit:
-            for group in host.duplicates.refresh():
-                host.sides[place_of(group)].room._seen = None
+            for group in self._duplicates.refresh():
+                self._rooms[place_of(group)]._seen = None
             evictable = self.seen().evictable_bytes
-        if not limit or not host.governs:
+        if not limit or not self._state.governs:
             self.left_bytes, self.over_bytes, self.is_over = ANY_BYTES, 0, False
             return
-        used = sum([side.room.seen().held_bytes for side in host.sides])
+        used = sum([self._rooms[side.place].seen().held_bytes for side in node.sides])
         self._peak_bytes = max(self._peak_bytes, used)
         left = limit - used
         self.over_bytes, self.is_over = max(0, -left), left < 0
-        if self.over_bytes and len(host.sides) > 1:
+        if self.over_bytes and len(node.sides) > 1:
             self._share(used)
-        under_way = sum(batch.logged_bytes for batch in host.shard.unapplied()[:-1])
-        left -= sum([batch.inflow_bytes for batch in host.shard.unapplied()])
+        under_way = sum(batch.logged_bytes for batch in self._shard.unapplied()[:-1])
+        left -= sum([batch.inflow_bytes for batch in self._shard.unapplied()])
         self.left_bytes = max(0, (left + evictable) // MOST_GROWTH - under_way)
 
     def _share(self, used: int) -> None:
         """Divide the excess among the shards, in proportion to their evictable bytes."""
-        host, over = self._host, self.over_bytes
-        seen = [side.room.seen() for side in host.sides]
+        node, over = self._node, self.over_bytes
+        seen = [self._rooms[side.place].seen() for side in node.sides]
         evictable, keys = sum([each.evictable_bytes for each in seen]), sum([each.keys for each in seen])
-        for side, each in zip(host.sides, seen, strict=True):
+        for side, each in zip(node.sides, seen, strict=True):
             share = over * each.evictable_bytes // max(1, evictable)
             if 2 * share * keys < used:
                 share = 0
-            if side.room is self:
+            if side.place == self._state.place:
                 self.over_bytes = share if evictable else over
             elif share and side.governs:
                 side.visit()
@@ -134,10 +120,10 @@ class Room:
     def seen(self) -> Seen:
         """This shard's memory figures, from the cache if it has them."""
         if self._seen is None:
-            keyspace = self._host.shard.keyspace
+            keyspace = self._shard.keyspace
             keys = sum(map(len, keyspace.databases.values()))
-            held, evictable = keyspace.memory_bytes(), self._host.evictable_bytes()
-            if held and (surplus := self._host.duplicates.bytes_by_shard.get(self._host.shard.group)):
+            held, evictable = keyspace.memory_bytes(), self.evictable_bytes()
+            if held and (surplus := self._duplicates.bytes_by_shard.get(self._shard.group)):
                 counted = max(0, held - surplus)
                 held, evictable, keys = counted, evictable * counted // held, keys * counted // held
             self._seen = Seen(held, evictable, keys)
@@ -145,7 +131,7 @@ class Room:
 
     def used_bytes(self) -> tuple[int, int]:
         """What the keys take, and the most that they were ever seen to take."""
-        used = sum([side.shard.keyspace.memory_bytes() for side in self._host.sides])
+        used = sum([side.shard.keyspace.memory_bytes() for side in self._node.sides])
         self._peak_bytes = max(self._peak_bytes, used)
         return used, self._peak_bytes
 
@@ -156,12 +142,14 @@ class Room:
 
     def has_reserve(self) -> bool:
         """Whether keys of another shard may be brought here."""
-        host, limit = self._host, self._host.settings.maxmemory
+        limit = self._node.settings.maxmemory
         if self.lacks_disk:
             return False
         if not limit or self.used_bytes()[0] < limit - limit // RESERVE:
             return True
-        return host.evictable_bytes() > 0 or any(side.room.seen().evictable_bytes for side in host.sides)
+        return self.evictable_bytes() > 0 or any(
+            self._rooms[side.place].seen().evictable_bytes for side in self._node.sides
+        )
 
     @property
     def refusal(self) -> str:
@@ -170,7 +158,7 @@ class Room:
 
     def may_be_full(self) -> bool:
         """Whether what is under way may not fit."""
-        return self._host.shard.batch.logged_bytes >= self.left_bytes
+        return self._shard.batch.logged_bytes >= self.left_bytes
 
     def is_full(self) -> bool:
         """Whether what needs room is refused."""
@@ -181,4 +169,23 @@ class Room:
         if not self.may_be_full():
             return False
         self.look()
-        return self.is_over and not any(side.room.seen().evictable_bytes for side in self._host.sides if side.governs)
+        return self.is_over and not any(
+            self._rooms[side.place].seen().evictable_bytes for side in self._node.sides if side.governs
+        )
+
+    def evictable_bytes(self) -> int:
+        """The bytes of the keys that the policy may evict, estimated from the mean size of a key."""
+        policy = self._node.settings.maxmemory_policy
+        if policy == "noeviction" or self._eviction_hold.is_active:
+            return 0
+        if not policy.startswith("volatile"):
+            return self._held_bytes()
+        return self.mean_key_bytes() * sum(len(each.deadlines) for each in self._shard.keyspace.databases.values())
+
+    def _held_bytes(self) -> int:
+        """What the keys take, receipts left out: those stay until their time is over."""
+        return sum(each.memory_bytes() for each in self._shard.keyspace.databases.values() if each.size)
+
+    def mean_key_bytes(self) -> int:
+        keys = sum(database.size for database in self._shard.keyspace.databases.values())
+        return max(1, self._held_bytes() // max(1, keys))

@@ -7,40 +7,31 @@ gets as a snapshot, is told to nobody.
 
 from __future__ import annotations
 
-from typing import Protocol
-
 from redraft.commands.events import Event
-from redraft.config.settings import Settings
+from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.pubsub import Channels
 from redraft.node.clients.subscriptions import NAMED
-from redraft.shard.shard import Shard
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    channels: Channels
-    settings: Settings
-    shard: Shard
 
 
 class Notifications:
     """The notifications that one node makes for one shard."""
 
-    def __init__(self, host: Host) -> None:
-        self._host = host
+    def __init__(self, node: NodeState[ShardState], state: ShardState, channels: Channels) -> None:
+        self._node = node
+        self._shard = state.shard
+        self._channels = channels
         self._classes = ""
-        host.settings.on_change("notify-keyspace-events", self.follow)
+        node.settings.on_change("notify-keyspace-events", self.follow)
 
     def follow(self) -> None:
         """Turn notifications on or off, as the setting says."""
-        chosen = self._host.settings.notify_keyspace_events
+        chosen = self._node.settings.notify_keyspace_events
         self._classes = chosen.replace("A", "g$lshztxed") if "K" in chosen or "E" in chosen else ""
-        executor = self._host.shard.executor
+        executor = self._shard.executor
         executor.tell_events(self._on_events if self._classes else None, misses="m" in self._classes)
 
     def _on_events(self, events: list[Event]) -> None:
-        channels, classes = self._host.channels, self._classes
+        channels, classes = self._channels, self._classes
         for kind, name, database, key in events:
             if kind not in classes:
                 continue

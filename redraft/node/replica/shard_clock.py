@@ -30,19 +30,12 @@ What this leaves out: reading the state's time (`Node.state_ms` is this tick's).
 from __future__ import annotations
 
 import logging
-from typing import TYPE_CHECKING, Protocol
 
-from redraft.ids import NodeId
+from redraft.node.base.state import NodeState, ShardState
 from redraft.node.peers.clock_offsets import RIGHT_MS, WRONG_MS, Span, WallClocks
 from redraft.node.transport.clock_messages import ClockWord, ShardWord, StateWord
-from redraft.raft.errors import RaftError
+from redraft.node.transport.outbox import Peers
 from redraft.shard.state_clock import MS, StateClock
-
-if TYPE_CHECKING:
-    from redraft.common.clock import Clock
-    from redraft.node.transport.outbox import Peers
-    from redraft.raft.member import RaftNode
-    from redraft.shard.shard import Shard
 
 log = logging.getLogger("redraft.node")
 
@@ -50,38 +43,16 @@ DISAGREE_NS = 60_000_000_000
 """How long after a start of the whole cluster its time may follow the clocks forward."""
 ALONE_NS = 10_000_000_000
 """How long the clock of a node that is alone must have been ahead for its time to leap."""
-AGAIN_NS = 5_000_000_000
-"""The pause after a first attempt to hand over. It doubles each time, since an attempt that fails costs writes."""
-MOST_AGAIN_NS = 32 * AGAIN_NS
-
-
-class HandsOver(Protocol):
-    """Transfers leadership to another node."""
-
-    def heirs(self, raft: RaftNode) -> list[tuple[int, NodeId]]: ...
-
-    def hand_over(self, raft: RaftNode, to: NodeId) -> None: ...
-
-    def hands_over(self) -> bool: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    clock: Clock
-    peers: Peers
-    shard: Shard
-    wall_clocks: WallClocks
-
-    @property
-    def leadership(self) -> HandsOver: ...
 
 
 class Clocks:
     """One node's view of the time of one shard's state."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[ShardState], state: ShardState, peers: Peers, wall_clocks: WallClocks) -> None:
         self._node = node
+        self._shard = state.shard
+        self._peers = peers
+        self._wall_clocks = wall_clocks
         self.state = StateClock()
         self.epoch = 0
         """The term in which the state's time was set, as this node knows it; 0 where it does not know."""
@@ -93,10 +64,6 @@ class Clocks:
         """Until when the state's time may still follow the clocks forward, since it was set."""
         self._not_ahead_ns = 0
         """When the clock of this node, if it is alone, was seen last not to be ahead of the state's time."""
-        self._hands_over_ns = 0
-        """The earliest time at which this node may try to hand over again."""
-        self._again_ns = AGAIN_NS
-        """The pause after the next attempt to hand over."""
         self._state_is_off = False
 
     # The state's time.
@@ -104,7 +71,7 @@ class Clocks:
     def now_ns(self, now_ns: int) -> int:
         """The state's time now, as far as this node knows it: never before the last entry's."""
         state = self.state
-        applied_ns = self._node.shard.applied.time_ms * MS
+        applied_ns = self._shard.applied.time_ms * MS
         if not state.is_set:
             return max(applied_ns, self._guess_ns(now_ns))
         time_ns = state.read_ns(now_ns)
@@ -121,25 +88,24 @@ class Clocks:
         """This node leads from now on."""
         self._by_hearsay = False
         now_ns = self._not_ahead_ns = self._node.clock.monotonic_ns()
-        self._follows_until_ns = self._hands_over_ns = 0
-        self._again_ns = AGAIN_NS
+        self._follows_until_ns = 0
         if self.state.is_set:
             return
         time_ns = self.now_ns(now_ns)
         log.debug("the state's time begins at %d ms: nobody is known to have kept it", time_ns // MS)
-        span = self._node.wall_clocks.maybe_span(now_ns)
+        span = self._wall_clocks.maybe_span(now_ns)
         self._leap(time_ns, now_ns, agreed=span is not None and span.is_narrow())
 
     def _leap(self, time_ns: int, now_ns: int, *, agreed: bool) -> None:
         self.state.set(time_ns, now_ns)
-        self.epoch = self._node.shard.raft.term
-        self._node.peers.tell_clocks()  # with the first entries that go by it
+        self.epoch = self._shard.raft.term
+        self._peers.tell_clocks()  # with the first entries that go by it
         self._not_ahead_ns = now_ns
         if not agreed and not self._follows_until_ns:
             self._follows_until_ns = now_ns + DISAGREE_NS
 
     def _guess_ns(self, now_ns: int) -> int:
-        span = self._node.wall_clocks.maybe_span(now_ns)
+        span = self._wall_clocks.maybe_span(now_ns)
         return self._node.clock.now_ms() * MS if span is None else span.low_ns
 
     # The clocks of other nodes.
@@ -149,11 +115,13 @@ class Clocks:
         node = self._node
         now_ns = node.clock.monotonic_ns()
         own = self.state_word(now_ns)
-        return ClockWord(node.clock.now_ms(), now_ns // MS, own.state_ms, node.wall_clocks.is_wrong, own.epoch, further)
+        return ClockWord(
+            node.clock.now_ms(), now_ns // MS, own.state_ms, self._wall_clocks.is_wrong, own.epoch, further
+        )
 
     def state_word(self, now_ns: int) -> StateWord:
         """What this node tells of the state's time."""
-        return StateWord(self._node.shard.group, self.now_ns(now_ns) // MS if self.state.is_set else 0, self.epoch)
+        return StateWord(self._shard.group, self.now_ns(now_ns) // MS if self.state.is_set else 0, self.epoch)
 
     def on_word(self, word: ShardWord, *, is_late: bool = False) -> None:
         """Another node has reported its clocks. Call this before handling the rest of its frame, which may make this
@@ -172,7 +140,7 @@ class Clocks:
         self._follow(word, self._node.clock.monotonic_ns())
 
     def _follow(self, word: ShardWord, now_ns: int) -> None:
-        if not word.state_ms or self._node.shard.raft.leader is not None:
+        if not word.state_ms or self._shard.raft.leader is not None:
             return
         if word.epoch and word.epoch != self.epoch:  # an older version tells none
             self.epoch = word.epoch
@@ -184,21 +152,19 @@ class Clocks:
 
     def tick(self) -> None:
         """A Raft tick: act on what the wall clocks have just shown, and tell the others of the clocks here."""
-        node, walls = self._node, self._node.wall_clocks
+        walls = self._wall_clocks
         span, now_ns = walls.span, walls.ticked_ns
-        node.shard.raft.hesitates = walls.is_wrong
+        self._shard.raft.hesitates = walls.is_wrong
         if span is not None:
             self._look_at_state(span, now_ns)
-        if walls.is_wrong and node.shard.raft.leader is not None and now_ns >= self._hands_over_ns:
-            self._hand_over(now_ns)
-        node.peers.tell_clocks()
+        self._peers.tell_clocks()
 
     def _look_at_state(self, span: Span, now_ns: int) -> None:
         """Slew the state's time if this node leads, or step it forward if that is allowed."""
-        if self._node.shard.raft.leader is not None and self.state.is_set:
+        if self._shard.raft.leader is not None and self.state.is_set:
             behind_ns = span.low_ns - self.now_ns(now_ns)
             is_ahead = behind_ns > WRONG_MS * MS
-            if not is_ahead or not self._node.shard.raft.is_alone:
+            if not is_ahead or not self._shard.raft.is_alone:
                 self._not_ahead_ns = now_ns
             if is_ahead and (now_ns < self._follows_until_ns or now_ns - self._not_ahead_ns >= ALONE_NS):
                 log.warning("the state's time follows the wall clocks, %d ms forward", behind_ns // MS)
@@ -211,25 +177,14 @@ class Clocks:
             self._state_is_off,
             abs(self.state_offset_ms) > (RIGHT_MS if self._state_is_off else WRONG_MS),
         )
-        if self._state_is_off and not told and self._node.shard.raft.leader is not None:
+        if self._state_is_off and not told and self._shard.raft.leader is not None:
             log.warning(
                 "the state's time is %d ms off what a majority's wall clocks say: it is drawn there, a second in a"
                 " thousand",
                 self.state_offset_ms,
             )
 
-    def _hand_over(self, now_ns: int) -> None:
-        """Transfer leadership to a node whose clock is right, if there is one."""
-        node = self._node
-        raft = node.shard.raft
-        right = [(match, heir) for match, heir in node.leadership.heirs(raft) if node.wall_clocks.is_right(heir)]
-        if not right or raft.leader is None or node.leadership.hands_over():
-            return
-        self._hands_over_ns = now_ns + self._again_ns
-        self._again_ns = min(2 * self._again_ns, MOST_AGAIN_NS)
-        heir = max(right)[1]
-        log.warning("this node's wall clock is wrong: node %d is to lead", heir)
-        try:
-            node.leadership.hand_over(raft, heir)
-        except RaftError as error:
-            log.info("node %d cannot lead in its place: %s", heir, error)
+    def now_us(self) -> int:
+        """Return the replicated time in microseconds, or the local wall-clock time while loading."""
+        clock = self._node.clock
+        return clock.now_us() if self._node.loading else self.now_ns(clock.monotonic_ns()) // 1000

@@ -19,49 +19,26 @@ Without this a SCAN that the client makes at nodes 2 and 3 would lack a third of
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Protocol
-
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import NOT_TWICE
 from redraft.ids import NO_NODE
-
-if TYPE_CHECKING:
-    from redraft.node.admission.redirect import Redirect
-    from redraft.node.base.slot_map import SlotMap
-    from redraft.node.clients.session import Session
-    from redraft.node.replica.leadership import Leadership
-    from redraft.shard.shard import Shard
+from redraft.node.base.slot_map import SlotMap
+from redraft.node.base.state import NodeState
+from redraft.node.clients.session import Session
+from redraft.node.shards.context import Side
 
 NEWS_MS = 10_000
 """For this long after a change of leader, new clients may still have a map with the former leader."""
 BLOCK_SLOTS = 256
 
 
-class Side(Protocol):
-    """What this module needs from a node's side of a shard."""
-
-    leadership: Leadership
-    shard: Shard
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    redirect: Redirect
-    slot_map: SlotMap
-    steady_ms: int
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
-
-
 class OwnPart:
     """The part of one node. Times are of the monotonic clock; -1 stands for never."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[Side], slot_map: SlotMap) -> None:
         self._node = node
-        self._owners = node.slot_map.owners
+        self._slot_map = slot_map
+        self._owners = slot_map.owners
         self._moved_ms = -1
         """When slots were last found to be another shard's."""
         self._given_ms: dict[int, int] = {}
@@ -69,7 +46,7 @@ class OwnPart:
 
     def on_slots_moved(self) -> None:
         """Slots have moved to other shards."""
-        now_ms, before, self._owners = self._node.steady_ms, self._owners, self._node.slot_map.owners
+        now_ms, before, self._owners = self._node.steady_ms, self._owners, self._slot_map.owners
         self._moved_ms = now_ms
         for source, to in _changes(before, self._owners):
             if self._leads(source) or self._lost_ms(source) >= 0:
@@ -80,7 +57,7 @@ class OwnPart:
         so that no shard is left out while it is handed over."""
         sides = self._node.sides
         is_operators = "admin" in command.flags  # an operator asks one node about the cluster (REDRAFT MOVES)
-        if self._node.redirect.applies_to(session) and not is_operators:
+        if self._node.sides[0].redirect.applies_to(session) and not is_operators:
             led = [place for place in range(len(sides)) if self._leads(place)]
             if led and not (_may_be_twice(command) and self._node.steady_ms <= self._changed_ms() + NEWS_MS):
                 unled = [place for place, side in enumerate(sides) if side.shard.raft.leader_id == NO_NODE]

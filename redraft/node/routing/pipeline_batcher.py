@@ -26,32 +26,27 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import defaultdict, deque
-from collections.abc import Sequence
+from functools import partial
 from itertools import chain, repeat
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple
 
 from redraft.commands.command import Command, Kind
+from redraft.node.base.slot_map import SlotMap
+from redraft.node.base.state import NodeState
+from redraft.node.clients.memory_limits import MemoryLimits
 from redraft.node.clients.registry import HELD, Desk
+from redraft.node.clients.scheduler import Turns
 from redraft.node.clients.session import NO_REPLY, Session
-from redraft.node.forwarding.request_handler import TOO_LARGE
+from redraft.node.replica.proxy_sessions import TOO_LARGE
 from redraft.node.routing.scatter_gather import is_done, join_replies, new_part
-from redraft.node.stats.slowlog import shortened
+from redraft.node.shards.context import Side
+from redraft.node.stats.recorder import Observer
 from redraft.resp import budget
 from redraft.resp.elements import so_many, so_many_values
 from redraft.resp.encoder import encode, encode_each
 from redraft.shard.entry import pack_all
 from redraft.shard.executor import RUN_NS, too_large
-
-if TYPE_CHECKING:
-    from redraft.commands.table import CommandTable
-    from redraft.config.settings import Settings
-    from redraft.node.base.slot_map import SlotMap
-    from redraft.node.clients.memory_limits import MemoryLimits
-    from redraft.node.clients.scheduler import Turns
-    from redraft.node.dispatch.dispatcher import Router
-    from redraft.node.replica.leadership import Leadership
-    from redraft.node.stats.recorder import Observer
-    from redraft.shard.shard import Shard
+from redraft.shard.shard import Shard
 
 MOST_CALLS = 2000
 """A pool with so many calls takes no further clients: about a turn's worth (`turns`)."""
@@ -63,34 +58,6 @@ APART_MS = 1000
 """How long reads are not shared after the replies to a share were too large for one answer of another node."""
 _TOO_LARGE = b"-" + TOO_LARGE.encode()
 _OVER_BUDGET = b"-%b\r\n" % budget.TOO_LARGE.encode()
-
-
-class Side(Protocol):
-    """What this module needs from a node's side of a shard."""
-
-    is_visited: bool
-    leadership: Leadership
-    router: Router
-    shard: Shard
-
-    def look_at_clock(self) -> None: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    desk: Desk
-    limits: MemoryLimits
-    observer: Observer
-    plain: bool
-    settings: Settings
-    slot_map: SlotMap
-    steady_ms: int
-    table: CommandTable
-    turns: Turns
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
 
 
 class _Share(NamedTuple):
@@ -136,12 +103,29 @@ class _Pool:
         """Whether it takes another client, whose writes have so many bytes."""
         return len(self.commands) < MOST_CALLS and self.size + size <= MOST_BYTES
 
+    def calls_at(self, positions: list[int]) -> list[tuple[Session, list[bytes]]]:
+        """Return the commands at these positions, each with its sender."""
+        return [(self.senders[position], self.commands[position]) for position in positions]
+
 
 class Pools:
     """The pools of one node."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(
+        self,
+        node: NodeState[Side],
+        desk: Desk,
+        limits: MemoryLimits,
+        observer: Observer,
+        slot_map: SlotMap,
+        turns: Turns,
+    ) -> None:
         self._node = node
+        self._desk = desk
+        self._limits = limits
+        self._observer = observer
+        self._slot_map = slot_map
+        self._turns = turns
         self.gathered: list[_Pool] = []
         """The pools that are not divided yet."""
         self.has_writes = False
@@ -155,7 +139,7 @@ class Pools:
     def may_share(self, session: Session, command: Command | None, argv: list[bytes]) -> bool:
         """Whether a client's run, which begins with `argv`, may be in one pool with those of others."""
         node = self._node
-        if command is None or node.observer.slow_ns < RUN_NS or node.settings.output_limit_normal.hard_bytes:
+        if command is None or self._observer.slow_ns < RUN_NS or node.settings.output_limit_normal.hard_bytes:
             return False
         if command.kind is not Kind.DATA_READ:
             return command.goes_with_others(argv)
@@ -172,7 +156,7 @@ class Pools:
             kind = (command, session.database, session.protocol)
             size = 0 if command.kind is Kind.DATA_READ else size or sum(map(len, chain.from_iterable(commands)))
             pool = self._open.get(kind)
-            if pool is None or not pool.has_room(size) or pool.map_version != self._node.slot_map.version:
+            if pool is None or not pool.has_room(size) or pool.map_version != self._slot_map.version:
                 pool = self._open[kind] = self._new_pool(command, is_shared=True)
             pool.size += size
         else:
@@ -186,18 +170,17 @@ class Pools:
             session.last_command = command
 
     def _new_pool(self, command: Command | None, *, is_shared: bool) -> _Pool:
-        self.gathered.append(pool := _Pool(command, self._node.slot_map.version, is_shared=is_shared))
+        self.gathered.append(pool := _Pool(command, self._slot_map.version, is_shared=is_shared))
         self.has_writes = self.has_writes or not pool.reads
         return pool
 
     def begin(self) -> None:
         """Divide what was gathered, and answer what is done at once."""
-        node = self._node
         gathered, self.gathered, self.has_writes = self.gathered, [], False
         self._open.clear()
-        node.desk.is_crowded = False
+        self._desk.is_crowded = False
         for pool in gathered:
-            if node.plain and pool.map_version == node.slot_map.version:
+            if self._node.plain and pool.map_version == self._slot_map.version:
                 self._divide(pool)
             else:
                 self._give_back(pool)
@@ -208,29 +191,31 @@ class Pools:
         for session, start, end in pool.clients:
             if not session.closed:
                 session.backlog.extendleft(reversed(pool.commands[start:end]))
-                self._node.desk.unblock(session, NO_REPLY)
+                self._desk.unblock(session, NO_REPLY)
         pool.clients = []
 
     def _divide(self, pool: _Pool) -> None:
-        node, places = self._node, pool.places
+        places = pool.places
         order = sorted(range(len(places)), key=places.__getitem__)  # stable, so calls for one key keep their order
         pool.replies = [b""] * len(order)
         self.under_way.append(pool)
-        node.turns.begin()
-        arrival, start, most_read = next(node.desk.moments), 0, 0
+        self._turns.begin()
+        arrival, start, most_read = next(self._desk.moments), 0, 0
         if pool.command is not None and pool.reads and pool.is_shared:
-            most_read = node.turns.next_look(pool.command) * len(pool.clients)
+            most_read = self._turns.next_look(pool.command) * len(pool.clients)
         while start < len(order):
             place = places[order[start]]
             end = bisect_right(order, place, start, key=places.__getitem__)
             positions, start = order[start:end], end
-            side, commands = node.sides[place], list(map(pool.commands.__getitem__, positions))
+            side, commands = self._node.sides[place], list(map(pool.commands.__getitem__, positions))
             if not side.is_visited:
                 side.look_at_clock()
             permission = side.leadership.standing or side.leadership.permission()
             if permission is None or len(commands) > most_read or not _read(pool, side.shard, commands, positions):
                 part = self._part(pool, place)
                 part.arrival = arrival
+                if pool.is_shared:
+                    self._desk.batched_calls[part.id] = partial(pool.calls_at, positions)
                 pool.shares.append(_Share(place, part, positions))
                 side.router.route(part, commands, None if pool.reads else pack_all(commands), permission)
         if not pool.shares:
@@ -239,13 +224,13 @@ class Pools:
             self._answer(pool)
 
     def _part(self, pool: _Pool, place: int) -> Session:
-        node, first = self._node, pool.clients[0][0]
+        first = pool.clients[0][0]
         free = self._free[place]
-        part = free.pop() if free else new_part(node.desk, node.steady_ms)
+        part = free.pop() if free else new_part(self._desk, self._node.steady_ms)
         part.stand_in_for(first, place, pool.map_version)
         if pool.is_shared:
             part.written = {}
-        node.desk.parts[part.id] = part
+        self._desk.parts[part.id] = part
         return part
 
     def answer_finished(self) -> None:
@@ -269,7 +254,7 @@ class Pools:
         if not pool.clients:
             return
         pool.reply_bytes += len(data)
-        is_over = self._node.limits.replies.exceeds_limit(pool.reply_bytes)
+        is_over = self._limits.replies.exceeds_limit(pool.reply_bytes)
         if (
             pool.is_shared
             and pool.reads
@@ -281,7 +266,7 @@ class Pools:
         elif share.part.killed:  # it was owed too much
             for session, _, _ in pool.clients:
                 if not session.closed:
-                    self._node.desk.hang_up(session)
+                    self._desk.hang_up(session)
             pool.clients = []
         else:
             pool.put(share.positions, (so_many_values if pool.reads else so_many)(data, len(share.positions)))
@@ -293,18 +278,18 @@ class Pools:
 
     def _drop_excess(self, pool: _Pool, share: _Share) -> None:
         """Replace the last replies of a share by errors until the pool's fit. Each leader has limited only its own."""
-        node = self._node
         for position in reversed(share.positions):
             size = len(pool.replies[position])
-            if size > budget.SMALL_REPLY_BYTES and node.limits.replies.exceeds_limit(pool.reply_bytes):
-                command = node.table.maybe_called(pool.commands[position])
+            if size > budget.SMALL_REPLY_BYTES and self._limits.replies.exceeds_limit(pool.reply_bytes):
+                command = self._node.table.maybe_called(pool.commands[position])
                 if command is not None and not command.keeps_reply:
                     pool.replies[position] = encode(too_large(command), 2)
                     pool.reply_bytes -= size
 
     def _let_go(self, share: _Share) -> None:
-        desk, part, free = self._node.desk, share.part, self._free[share.place]
+        desk, part, free = self._desk, share.part, self._free[share.place]
         del desk.parts[part.id]
+        desk.batched_calls.pop(part.id, None)
         if part.killed or len(free) >= MOST_FREE:
             desk.close(part)
             return
@@ -315,7 +300,7 @@ class Pools:
         free.append(part)
 
     def _answer(self, pool: _Pool) -> None:
-        desk, waiting = self._node.desk, []
+        desk, waiting = self._desk, []
         undone = {share.place for share in pool.shares}
         for client in pool.clients:
             session, start, end = client
@@ -333,22 +318,13 @@ class Pools:
         """A session is gone: drop the shares that nobody waits for any more, as far as they are not begun."""
         if session.blocked is not HELD or session.is_guest:
             return
-        desk = self._node.desk
+        desk = self._desk
         for pool in self.under_way:
             for share in [each for each in pool.shares if all(pool.senders[at].closed for at in each.positions)]:
                 pool.shares.remove(share)
+                desk.batched_calls.pop(share.part.id, None)
                 desk.close(desk.parts.pop(share.part.id))
         self.under_way = [pool for pool in self.under_way if pool.shares]
-
-    def client_behind(self, part: Session, words: list[bytes]) -> Session:
-        """The client that has sent a command, given as SLOWLOG shows it, if `part` executes it for a pool; else `part`.
-        O(calls under way)."""
-        for pool in self.under_way:
-            for share in pool.shares:
-                for position in share.positions if pool.is_shared and share.part is part else ():
-                    if shortened(pool.commands[position]) == words:
-                        return pool.senders[position]
-        return part
 
     def check(self) -> None:
         """Assert the invariants."""
@@ -359,8 +335,8 @@ class Pools:
         busy = [share.part for pool in pools for share in pool.shares]
         free = [part for parts in self._free.values() for part in parts]
         assert len({*busy, *free}) == len(busy) + len(free)
-        assert all(part.id in self._node.desk.parts for part in busy)
-        assert not any(part.out or part.is_owed() or part in self._node.desk.outgoing for part in free)
+        assert all(part.id in self._desk.parts for part in busy)
+        assert not any(part.out or part.is_owed() or part in self._desk.outgoing for part in free)
 
 
 def _read(pool: _Pool, shard: Shard, commands: list[list[bytes]], positions: list[int]) -> bool:

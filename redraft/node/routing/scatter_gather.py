@@ -34,28 +34,26 @@ Invariant: a session has at most one command here, and is blocked meanwhile.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import FOR_LEADER, IN_ONE_SHARD, MAY_WAIT, SCANS
 from redraft.errors import CommandError
+from redraft.node.base.slot_map import SlotMap
+from redraft.node.base.state import NodeState
+from redraft.node.clients.memory_limits import MemoryLimits
+from redraft.node.clients.registry import Desk
 from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.clients.unknown_outcome import ends_with_lost_leader, mentions_lost_leader
-from redraft.node.forwarding.request_handler import NO_LIMITS
+from redraft.node.replica.proxy_sessions import NO_LIMITS
+from redraft.node.shards.context import Side
 from redraft.resp import elements
 from redraft.resp.budget import TOO_LARGE
 from redraft.resp.encoder import encode
 from redraft.resp.parser import RequestParser
 from redraft.shard.entry import pack_all
 from redraft.shard.shard import UNKNOWN_OUTCOME
-
-if TYPE_CHECKING:
-    from redraft.node.base.slot_map import SlotMap
-    from redraft.node.clients.memory_limits import MemoryLimits
-    from redraft.node.clients.registry import Desk
-    from redraft.node.dispatch.dispatcher import Router
-    from redraft.node.replica.leadership import Leadership
 
 PutTogether = Callable[[list[bytes]], bytes]
 """Makes one encoded reply of the encoded replies of all shares."""
@@ -65,27 +63,6 @@ NOT_EXECUTED = (b"-CLUSTERDOWN ", BUSY)
 """Begins the answer to a share that was not done for want of a leader, or because a script blocks it."""
 NOT_BUSY = b"-NOTBUSY "
 PARTLY_BUSY = b"-UNKNOWN a shard is busy running a script: the write may have been applied to other shards\r\n"
-
-
-class Side(Protocol):
-    """What this module needs from a node's side of a shard."""
-
-    leadership: Leadership
-    router: Router
-
-    def stir(self) -> None: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    desk: Desk
-    limits: MemoryLimits
-    slot_map: SlotMap
-    steady_ms: int
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
 
 
 class Share(NamedTuple):
@@ -116,8 +93,11 @@ class _Spread(NamedTuple):
 class Spreads:
     """The commands of one node's clients that several shards are at work on."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[Side], desk: Desk, limits: MemoryLimits, slot_map: SlotMap) -> None:
         self._node = node
+        self._desk = desk
+        self._limits = limits
+        self._slot_map = slot_map
         self.under_way: list[_Spread] = []
 
     def begin(
@@ -149,18 +129,6 @@ class Spreads:
 
         self._begin(session, {share.place: [share.argv] for share in shares}, reply, again)
 
-    def begin_sifted(
-        self, session: Session, place: int, commands: list[list[bytes]], mistakes: list[bool], refusals: list[bytes]
-    ) -> None:
-        """Have one shard execute the `commands` that are left of a pipeline without its mistakes (`sieve`). `mistakes`
-        says of each command of the pipeline whether it is one, and `refusals` has the replies to those."""
-
-        def in_order(replies: list[bytes]) -> bytes:
-            found = (iter(elements.so_many(replies[0], mistakes.count(False))), iter(refusals))
-            return join_replies(self._node.desk, session, [next(found[is_mistake]) for is_mistake in mistakes])
-
-        self._begin(session, {place: commands}, in_order)
-
     def _begin(
         self,
         session: Session,
@@ -169,8 +137,8 @@ class Spreads:
         again: Again | None = None,
     ) -> None:
         parts = [self._part(session, place) for place in commands]
-        spread = _Spread(session, parts, put_together, again, self._node.slot_map.version)
-        self._node.desk.block(session, Blocked("leader", on_cancel=lambda: self._end(spread)))
+        spread = _Spread(session, parts, put_together, again, self._slot_map.version)
+        self._desk.block(session, Blocked("leader", on_cancel=lambda: self._end(spread)))
         self.under_way.append(spread)
         for part, share in zip(spread.parts, commands.values(), strict=True):
             side = self._node.sides[part.side]
@@ -180,15 +148,15 @@ class Spreads:
             side.router.route(part, share, packed, permission)
 
     def _part(self, session: Session, place: int) -> Session:
-        desk = self._node.desk
+        desk = self._desk
         part = new_part(desk, self._node.steady_ms)
-        part.stand_in_for(session, place, self._node.slot_map.version)
+        part.stand_in_for(session, place, self._slot_map.version)
         desk.parts[part.id] = part
         return part
 
     def answer_finished(self) -> None:
         """Answer those whose shares are all done."""
-        desk = self._node.desk
+        desk = self._desk
         for spread in self.under_way[::-1]:  # a share that was divided again comes before what it is a share of
             if any(part.killed for part in spread.parts):  # it was owed too much
                 desk.hang_up(spread.session)
@@ -197,8 +165,8 @@ class Spreads:
                 desk.finish(spread.session, encode(CommandError(TOO_LARGE), 2))
             elif not all(map(is_done, spread.parts)):
                 continue
-            elif spread.again is not None and spread.map_version != self._node.slot_map.version:
-                if spread.again.places is None or not self._node.slot_map.is_any_shut():
+            elif spread.again is not None and spread.map_version != self._slot_map.version:
+                if spread.again.places is None or not self._slot_map.is_any_shut():
                     self._begin_again(spread, spread.again)
             else:
                 replies = [b"".join(part.out) for part in spread.parts]
@@ -208,14 +176,14 @@ class Spreads:
     def _is_too_large(self, spread: _Spread) -> bool:
         """Whether the replies of several shards together exceed the reply limit. Only those of reads can."""
         size = sum([len(reply) for part in spread.parts for reply in part.out])
-        return len(spread.parts) > 1 and self._node.limits.replies.exceeds_limit(size)
+        return len(spread.parts) > 1 and self._limits.replies.exceeds_limit(size)
 
     def _begin_again(self, spread: _Spread, again: Again) -> None:
         replies = [b"".join(part.out) for part in spread.parts]
         self._end(spread)
         if again.places is None:
             spread.session.backlog.appendleft(again.argv)
-            self._node.desk.unblock(spread.session, NO_REPLY)
+            self._desk.unblock(spread.session, NO_REPLY)
             return
         done = [each for each in replies if not each.startswith(ERRORS)]
         # A shard that was brought what another one had loaded refuses to load it.
@@ -227,15 +195,15 @@ class Spreads:
     def _end(self, spread: _Spread) -> None:
         self.under_way.remove(spread)
         for part in spread.parts:
-            self._node.desk.close(part)
-            del self._node.desk.parts[part.id]
+            self._desk.close(part)
+            del self._desk.parts[part.id]
 
     def check(self) -> None:
         """Assert the invariant."""
         sessions = [spread.session for spread in self.under_way]
         assert len(sessions) == len(set(sessions))
         assert all(session.blocked is not None for session in sessions)
-        assert {part.id for spread in self.under_way for part in spread.parts} <= self._node.desk.parts.keys()
+        assert {part.id for spread in self.under_way for part in spread.parts} <= self._desk.parts.keys()
 
 
 def new_part(desk: Desk, steady_ms: int) -> Session:

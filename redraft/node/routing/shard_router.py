@@ -23,7 +23,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 from operator import attrgetter
-from typing import TYPE_CHECKING, Protocol
 
 from redraft.commands import errors
 from redraft.commands.command import Command, Kind
@@ -39,39 +38,22 @@ from redraft.commands.traits import (
 from redraft.errors import CommandError
 from redraft.ids import NO_NODE
 from redraft.node.base.read_permit import Permission
-from redraft.node.base.slot_map import SHUT
-from redraft.node.clients.session import NO_REPLY, Blocked
+from redraft.node.base.slot_map import SHUT, SlotMap
+from redraft.node.base.state import NodeState
+from redraft.node.clients.registry import Desk
+from redraft.node.clients.scheduler import Turns
+from redraft.node.clients.session import NO_REPLY, Blocked, Session
 from redraft.node.clients.unknown_outcome import IS_MOVING, NO_LEADER
 from redraft.node.dispatch.resolver import Resolved, Where
 from redraft.node.routing.local_shards import OwnPart
+from redraft.node.routing.pipeline_batcher import Pools
 from redraft.node.routing.scan import scan
 from redraft.node.routing.scatter_gather import Again, PutTogether, Share, Spreads, by_keys, for_all, is_for_all
+from redraft.node.scripts.script_cache import SeenScripts
+from redraft.node.shards.context import Side
 from redraft.resp.encoder import encode
 from redraft.resp.reply import NIL_ARRAY
 from redraft.slots import key_slot, slots_of
-
-if TYPE_CHECKING:
-    from random import Random
-
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.commands.table import CommandTable
-    from redraft.node.admission.redirect import Redirect
-    from redraft.node.base.slot_map import SlotMap
-    from redraft.node.clients.registry import Desk
-    from redraft.node.clients.scheduler import Turns
-    from redraft.node.clients.session import Session
-    from redraft.node.dispatch.dispatcher import Router
-    from redraft.node.dispatch.resolver import Resolver
-    from redraft.node.forwarding.forwarder import Forwarding
-    from redraft.node.forwarding.read_index import Reads
-    from redraft.node.forwarding.request_handler import Guests
-    from redraft.node.replica.blocking import Blocking
-    from redraft.node.replica.leadership import Leadership
-    from redraft.node.replica.memory_quota import Room
-    from redraft.node.replica.watches import Watches
-    from redraft.node.routing.pipeline_batcher import Pools
-    from redraft.node.scripts.script_cache import SeenScripts
-    from redraft.shard.shard import Shard
 
 NOT_LOCAL = "ERR Script attempted to access a non local key in a cluster node"
 NOT_AT_ONCE = "ERR '{name}' concerns all shards, which cannot do it at once, nor in a transaction"
@@ -92,55 +74,27 @@ BY_STATE = frozenset({EXECUTES_QUEUE, UNWATCHES, WATCHES})
 _SERVES = attrgetter("serves")
 
 
-class Side(Protocol):
-    """What this module needs from a node's side of a shard."""
-
-    blocking: Blocking
-    forwarding: Forwarding
-    guests: Guests
-    is_visited: bool
-    leadership: Leadership
-    reads: Reads
-    redirect: Redirect
-    resolver: Resolver
-    rests: bool
-    router: Router
-    room: Room
-    serves: bool
-    shard: Shard
-    watches: Watches
-
-    def look_at_clock(self) -> None: ...
-
-    def stir(self) -> None: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    config: ConfigGroup
-    desk: Desk
-    plain: bool
-    pools: Pools
-    random: Random
-    redirect: Redirect
-    seen_scripts: SeenScripts
-    slot_map: SlotMap
-    spreads: Spreads
-    steady_ms: int
-    table: CommandTable
-    turns: Turns
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
-
-
 class Switch:
     """The entrance of one node with several sides."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(
+        self,
+        node: NodeState[Side],
+        desk: Desk,
+        pools: Pools,
+        seen_scripts: SeenScripts,
+        slot_map: SlotMap,
+        spreads: Spreads,
+        turns: Turns,
+    ) -> None:
         self._node = node
-        self._own_part = OwnPart(node)
+        self._desk = desk
+        self._pools = pools
+        self._seen_scripts = seen_scripts
+        self._slot_map = slot_map
+        self._spreads = spreads
+        self._turns = turns
+        self._own_part = OwnPart(node, slot_map)
         self._held_until_ms: dict[Session, int] = {}
         """Sessions whose next command is for a slot that is shut, or asks for the leaders of all shards, and when each
         is told at last that this takes too long, on the monotonic clock (ms)."""
@@ -155,12 +109,12 @@ class Switch:
         if session.backlog or session.blocked is not None:
             session.backlog.extend(commands)
             return
-        slot_map = self._node.slot_map
+        slot_map = self._slot_map
         if session.is_guest:
             if session.map_version == slot_map.version:
                 self._hand(session.side, session, commands, packed, permission)
                 return
-            if session.wait_token and self._node.sides[session.side].guests.refuse(session):
+            if session.wait_token and self._node.sides[session.side].proxies.refuse(session):
                 return
         if len(commands) == 1:
             alone = commands[0]
@@ -174,7 +128,7 @@ class Switch:
             if self._node.sides[place].serves or not self._pools_reads(session, commands, place):
                 self._hand(place, session, commands, packed, permission)
             return
-        if known and self._pools(session, run, commands, known, len(packed or b"")):
+        if known and self._batch_pipeline(session, run, commands, known, len(packed or b"")):
             return
         begin = place = 0
         places, by_one_key = slot_map.places, self._by_one_key
@@ -194,7 +148,7 @@ class Switch:
                     if session.is_blocked():
                         break
                 if command is not None and command.group == "scripting":
-                    self._node.seen_scripts.look_at(command, argv)
+                    self._seen_scripts.look_at(command, argv)
                 found = 0 if command is None else self._place(session, command, argv)
             if position == begin:
                 place = found
@@ -228,7 +182,7 @@ class Switch:
         already, only this command fails."""
         side = self._node.sides[guest.side]
         if not guest.out and not guest.segments:
-            return side.guests.refuse(guest)
+            return side.proxies.refuse(guest)
         guest.reply(side.router.refuse(guest, argv, CommandError(IS_MOVING)))
         return False
 
@@ -238,7 +192,7 @@ class Switch:
         at = self._by_one_key.get(commands[0][0])
         run = None if at is None else self._node.table.lookup_run(commands)
         keys = self._first_keys(commands) if at is None or run is None else [argv[at] for argv in commands]
-        places = list(map(self._node.slot_map.places.__getitem__, slots_of(keys)))
+        places = list(map(self._slot_map.places.__getitem__, slots_of(keys)))
         return run, places[: places.index(SHUT)] if SHUT in places else places
 
     def _first_keys(self, commands: list[list[bytes]]) -> list[bytes]:
@@ -254,7 +208,7 @@ class Switch:
                 break
         return keys
 
-    def _pools(
+    def _batch_pipeline(
         self, session: Session, run: Command | None, commands: list[list[bytes]], places: list[int], size: int
     ) -> bool:
         """Divide a pipeline among its shards, as far as `places` are known, if it is a `run` of one command or other
@@ -268,11 +222,11 @@ class Switch:
         is_here = all(map(_SERVES, map(node.sides.__getitem__, wanted)))
         if run is None if is_here else self._goes_by_slots(session):
             return False
-        count = len(places) if run is None else min(len(places), node.turns.most(run))
+        count = len(places) if run is None else min(len(places), self._turns.most(run))
         if session.segments:
             count = 0  # the shards must see what it has written before
         else:
-            node.pools.take(session, run, commands[:count], places[:count], size)
+            self._pools.take(session, run, commands[:count], places[:count], size)
         if count < len(commands):
             session.backlog.extend(commands[count:])
         return True
@@ -283,9 +237,9 @@ class Switch:
         if node.sides[place].shard.is_held or session.is_guest or session.segments or self._goes_by_slots(session):
             return False
         run = node.table.lookup_run(commands) if session.plain and node.plain else None
-        if run is None or run.kind is not Kind.DATA_READ or not node.pools.may_share(session, run, commands[0]):
+        if run is None or run.kind is not Kind.DATA_READ or not self._pools.may_share(session, run, commands[0]):
             return False
-        node.pools.take(session, run, commands, [place] * len(commands))
+        self._pools.take(session, run, commands, [place] * len(commands))
         return True
 
     def _await_owner(self, session: Session, argv: list[bytes]) -> None:
@@ -297,7 +251,7 @@ class Switch:
         if command is not None and session.multi is None and command.blocks(argv):
             blocked.on_timeout = partial(self._end_wait, session, NIL_ARRAY)
             blocked.on_error = partial(self._end_wait, session, CommandError(errors.UNBLOCKED))
-        self._node.desk.block(session, blocked)
+        self._desk.block(session, blocked)
 
     def _maybe_command(self, session: Session, argv: list[bytes]) -> Command | None:
         command = self._node.table.maybe_called(argv)
@@ -312,7 +266,7 @@ class Switch:
         self._forget(session)
         session.backlog.popleft()
         session.wait_began_ms = 0
-        self._node.desk.unblock(session, reply)
+        self._desk.unblock(session, reply)
 
     def _forget(self, session: Session) -> None:
         self._held_until_ms.pop(session, None)
@@ -322,7 +276,7 @@ class Switch:
         self._own_part.on_slots_moved()
         waiting, self._held_until_ms = self._held_until_ms, {}
         for session in waiting:
-            self._node.desk.unblock(session, NO_REPLY)
+            self._desk.unblock(session, NO_REPLY)
         for place, side in enumerate(self._node.sides):
             if not side.rests:  # else each move would wake all shards; what waits at one wakes it as it goes on
                 side.stir()
@@ -332,13 +286,13 @@ class Switch:
 
     def _is_elsewhere(self, place: int, keys: Sequence[bytes]) -> bool:
         """Whether some keys are not all of a side's shard."""
-        places = self._node.slot_map.places
+        places = self._slot_map.places
         return any(places[key_slot(key)] != place for key in keys)
 
     def tick(self) -> None:
         """A Raft tick: answer the clients that ask for the leaders once each shard has one or their time is up, and
         refuse those that have waited too long for slots."""
-        router, desk = self._node.sides[0].router, self._node.desk
+        router, desk = self._node.sides[0].router, self._desk
         for session, until_ms in list(self._held_until_ms.items()):
             if session.killed:
                 continue  # it is about to be closed, and its backlog may be gone
@@ -354,7 +308,7 @@ class Switch:
                     desk.unblock(session, NO_REPLY)
                     router.act(session, found, argv, None)
                 elif asks is not None:
-                    desk.unblock(session, router.session_reply(session, asks, argv, None))
+                    desk.unblock(session, self._node.sides[0].session_commands.execute(session, asks, argv, None))
                 else:
                     text = IS_MOVING if self._node.config.raft.leader_id != NO_NODE else NO_LEADER
                     desk.unblock(session, router.refuse(session, argv, CommandError(text)))
@@ -406,21 +360,21 @@ class Switch:
         if EXECUTES_QUEUE in command.traits or WATCHES in command.traits:
             is_bound = session.is_guest and WATCHES in command.traits  # a guest watches at its own side only
             if is_bound or session.watched or session.watches_remotely or session.watch_dirty:
-                if session.map_version != self._node.slot_map.version:
+                if session.map_version != self._slot_map.version:
                     session.watch_dirty = True  # what it watches may be another shard's by now
                     return session.side
                 if not self._goes_by_slots(session) or all(self._is_led_here(place) for place in places):
                     places.add(session.side)  # else the client is sent to the other shard's leader
             elif WATCHES in command.traits and len(places) == 1 and SHUT not in places:
                 (session.side,) = places
-                session.map_version = self._node.slot_map.version
+                session.map_version = self._slot_map.version
         if SHUT in places:
             return SHUT
         return places.pop() if len(places) == 1 else SEVERAL if places else 0
 
     def _is_for_several(self, command: Command) -> bool:
         """Whether a command concerns all shards, and there is more than one. A recovery may have left only one."""
-        return is_for_all(command) and (len(self._node.sides) > 1 or self._node.slot_map.is_any_shut())
+        return is_for_all(command) and (len(self._node.sides) > 1 or self._slot_map.is_any_shut())
 
     @staticmethod
     def _names_one_key(command: Command) -> bool:
@@ -430,7 +384,7 @@ class Switch:
 
     def _goes_by_slots(self, session: Session) -> bool:
         """Whether a session is a cluster-aware client. Guests are not: their own nodes have checked their commands."""
-        return self._node.redirect.applies_to(session) and not session.is_guest
+        return self._node.sides[0].redirect.applies_to(session) and not session.is_guest
 
     def _is_led_here(self, place: int) -> bool:
         return place >= 0 and self._node.sides[place].shard.raft.leader is not None
@@ -451,7 +405,7 @@ class Switch:
             and len({key_slot(argv[each]) for each in positions}) > 1
         ):
             return {0, SEVERAL}
-        places = self._node.slot_map.places
+        places = self._slot_map.places
         return {places[key_slot(argv[position])] for position in positions}
 
     def check_keys(self, place: int, command: Command, argv: list[bytes]) -> None:
@@ -460,10 +414,10 @@ class Switch:
         the seal of slots that are shut, and a leader's config table may not know yet of slots that have come."""
         if self._is_for_several(command) and PICKS not in command.traits:
             raise CommandError(NOT_AT_ONCE.format(name=command.name))
-        node, places = self._node, self.places(command, argv)
+        places = self.places(command, argv)
         if places <= {place}:
             return
-        slots = node.slot_map.slots_by_log(node.sides[place].shard)
+        slots = self._slot_map.slots_by_log(self._node.sides[place].shard)
         if SEVERAL in places or not all(key_slot(argv[each]) in slots for each in command.key_positions(argv)):
             raise CommandError(NOT_LOCAL)
 
@@ -473,7 +427,7 @@ class Switch:
         found = side.resolver.resolve(session, argv, may_serve=True)  # each shard asks for its own permission
         if found.where is Where.HERE:
             assert found.command is not None
-            if session.multi is None and not found.command.has_keys and self._node.slot_map.is_any_shut():
+            if session.multi is None and not found.command.has_keys and self._slot_map.is_any_shut():
                 self._await_owner(session, argv)  # all shards together would not have all keys
                 return False
             try:
@@ -484,12 +438,12 @@ class Switch:
                 if session.segments:
                     return False  # the shares must see what it has written before
                 if self._own_part.is_asked_by_old_map(session, found.command):
-                    self._node.desk.hang_up(session)
+                    self._desk.hang_up(session)
                     return True
                 is_once = NOT_TWICE in found.command.traits
                 places = partial(self._own_part.places, found.command) if is_once else None
                 again = None if found.command.has_keys else Again(argv, places)
-                self._node.spreads.begin(session, found.command, *divided, again=again)
+                self._spreads.begin(session, found.command, *divided, again=again)
                 return True
             text = (
                 errors.CROSS_SLOT if found.command.has_keys or EXECUTES_QUEUE in found.command.traits else NOT_AT_ONCE
@@ -503,10 +457,10 @@ class Switch:
         if command.has_keys:
             if self._goes_by_slots(session):
                 return None
-            places = self._node.slot_map.places
+            places = self._slot_map.places
             return by_keys(command, argv, lambda key: places[key_slot(key)])
         if SCANS in command.traits:
-            return scan(self._node.slot_map, len(self._node.sides), set(self._own_part.places(command, session)), argv)
+            return scan(self._slot_map, len(self._node.sides), set(self._own_part.places(command, session)), argv)
         put_together = self._pick if PICKS in command.traits else for_all(command)
         if put_together is None:
             return None

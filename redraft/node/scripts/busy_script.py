@@ -16,21 +16,12 @@ was said. Such a script has no effect, though it may have written (`gives_up`).
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Protocol
 
-from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SAVES_FIRST, WATCHES
 from redraft.errors import CommandError
+from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.session import Session
+from redraft.node.transport.liveness import Liveness
 from redraft.resp.reply import Map
-
-if TYPE_CHECKING:
-    from redraft.commands.command import Command
-    from redraft.commands.table import CommandTable
-    from redraft.common.clock import Clock
-    from redraft.config.settings import Settings
-    from redraft.node.admission.checks import Admission
-    from redraft.node.clients.registry import Desk
-    from redraft.node.transport.liveness import Liveness
 
 BUSY = "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE."
 KILLED = "ERR Script killed by user with SCRIPT KILL..."
@@ -45,31 +36,6 @@ PATIENCE_NS = 1_000_000_000
 """A node that is to stop ends a script that has taken so long."""
 LOOK_NS = 10_000_000
 """How often the sockets are polled while a script takes long."""
-
-
-class RunsCommands(Protocol):
-    """Executes the commands that concern their session or the node."""
-
-    def session_reply(self, session: Session, command: Command, argv: list[bytes], permission: None) -> Any: ...
-
-    def refuse(self, session: Session, argv: list[bytes], error: CommandError) -> CommandError: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    admission: Admission
-    clock: Clock
-    desk: Desk
-    liveness: Liveness
-    settings: Settings
-    table: CommandTable
-
-    @property
-    def router(self) -> RunsCommands: ...
-
-    @property
-    def shutdown_requested(self) -> object: ...
 
 
 def is_kill(argv: list[bytes]) -> bool:
@@ -89,8 +55,9 @@ def _no() -> bool:
 class Busy:
     """The script that runs at one node, if one does."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[ShardState], liveness: Liveness) -> None:
         self._node = node
+        self._liveness = liveness
         self.look: Callable[[], None] = lambda: None
         """Polls the clients' sockets and hands their input to `receive`; the server sets it."""
         self.caller = 0
@@ -129,7 +96,7 @@ class Busy:
             self._next_look_ns = now_ns + threshold_ms * 1_000_000 if threshold_ms else 1 << 63
         if now_ns - self._progressed_ns >= self._node.settings.node_stall_timeout * 500_000:
             self._progressed_ns = now_ns
-            self._node.liveness.on_progress()
+            self._liveness.on_progress()
         if now_ns >= self._next_look_ns:
             self.look()
             self._next_look_ns = self._node.clock.monotonic_ns() + LOOK_NS
@@ -179,40 +146,3 @@ class Busy:
         """Whether a client's socket may be read now: it is owed no earlier reply, so an answer would be in order."""
         has_pending = session.is_owed() or session.blocked is not None or session.out
         return session.link is None and not has_pending and not (self.is_read_only and session.id == self.caller)
-
-    def receive(self, session: Session, data: bytes) -> None:
-        """Answer what a client has sent while the script runs; `may_read` must hold for it."""
-        parser = session.parser
-        commands = parser.feed(data)
-        while True:
-            for argv in commands:
-                self._answer(session, argv)
-            if not parser.waiting:
-                break
-            commands = parser.feed(b"")
-        parser.packed = None
-        if parser.error is not None:
-            session.refuse_protocol()
-        self._node.desk.outgoing[session] = None
-
-    @staticmethod
-    def _is_allowed(session: Session, command: Command, argv: list[bytes]) -> bool:
-        if "allow_busy" not in command.flags or {WATCHES, EXECUTES_QUEUE} & command.traits:
-            return False
-        if session.multi is not None and NOT_QUEUED not in command.traits:
-            return False
-        return SAVES_FIRST not in command.traits or b"nosave" in [word.lower() for word in argv]
-
-    def _answer(self, session: Session, argv: list[bytes]) -> None:
-        node = self._node
-        try:
-            command = node.table.lookup(argv)
-            node.admission.admit(session, command, argv)
-            if not self._is_allowed(session, command, argv):
-                raise CommandError(self.refusal())
-        except CommandError as error:
-            session.reply(node.router.refuse(session, argv, error))
-            return
-        session.reply(node.router.session_reply(session, command, argv, None))
-        if node.shutdown_requested is not None:
-            self.gives_up = True

@@ -21,7 +21,7 @@ from collections.abc import Callable
 from functools import partial
 from itertools import chain, groupby, islice
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any
 
 from redraft.commands import errors, parse
 from redraft.commands.command import Command
@@ -29,10 +29,16 @@ from redraft.commands.context import Context
 from redraft.commands.traits import BLOCKS_BY_OPTION, CARRIES_SCRIPT, NAMES_SCRIPT
 from redraft.errors import CommandError
 from redraft.keyspace.library import MAX_SCRIPT_BYTES, Library
-from redraft.node.clients.pubsub import kind_of
-from redraft.node.clients.scheduler import TURN_NS
+from redraft.node.admission.redirect import Redirect
+from redraft.node.admission.session_commands import CallContext, SessionCommands
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.pubsub import Channels, kind_of
+from redraft.node.clients.scheduler import TURN_NS, Turns
 from redraft.node.clients.session import Segment, Session
-from redraft.node.forwarding.request_handler import NO_LIMITS
+from redraft.node.replica.memory_quota import Room
+from redraft.node.replica.proxy_sessions import NO_LIMITS
+from redraft.node.replica.shard_clock import Clocks
+from redraft.node.replica.watches import Watches
 from redraft.node.scripts.busy_script import Busy
 from redraft.node.scripts.calls import (
     NOT_ALLOWED,
@@ -45,30 +51,18 @@ from redraft.node.scripts.calls import (
     WritingCall,
 )
 from redraft.node.scripts.functions import FunctionLibraries
+from redraft.node.scripts.script_cache import SeenScripts
 from redraft.node.scripts.slot_check import OneSlotCall
+from redraft.node.stats.recorder import Observer
 from redraft.resp.parser import RequestParser
 from redraft.scripting.interpreter import Interpreter
+from redraft.scripting.library import Library as Functions
+from redraft.scripting.script import Script
 from redraft.scripting.state import AT_ONCE, Series
+from redraft.shard.batch import Batch
 from redraft.shard.executor import RUN_NS
+from redraft.shard.shard import Shard
 from redraft.shard.speculation import Trial
-
-if TYPE_CHECKING:
-    from redraft.commands.table import CommandTable
-    from redraft.common.clock import Clock
-    from redraft.config.settings import Settings
-    from redraft.node.admission.redirect import Redirect
-    from redraft.node.clients.pubsub import Channels
-    from redraft.node.clients.scheduler import Turns
-    from redraft.node.dispatch.dispatcher import Context as SessionContext
-    from redraft.node.dispatch.dispatcher import Router
-    from redraft.node.replica.memory_quota import Room
-    from redraft.node.replica.watches import Watches
-    from redraft.node.scripts.script_cache import SeenScripts
-    from redraft.node.stats.recorder import Observer
-    from redraft.scripting.library import Library as Functions
-    from redraft.scripting.script import Script
-    from redraft.shard.batch import Batch
-    from redraft.shard.shard import Shard
 
 SHA_BYTES = 40
 """The length of a SHA-1 in hex: a word of another length names no script."""
@@ -89,30 +83,35 @@ MANY_SCRIPTS = 5000
 """A shard with this many scripts no longer logs the source of an EVAL at its first call."""
 
 
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    channels: Channels
-    clock: Clock
-    observer: Observer
-    redirect: Redirect
-    room: Room
-    router: Router
-    seen_scripts: SeenScripts
-    settings: Settings
-    shard: Shard
-    table: CommandTable
-    turns: Turns
-    watches: Watches
-
-    def state_us(self) -> int: ...
-
-
 class Scripts:
     """Runs the scripts of one node."""
 
-    def __init__(self, node: Host, busy: Busy) -> None:
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        state: ShardState,
+        channels: Channels,
+        clocks: Clocks,
+        observer: Observer,
+        redirect: Redirect,
+        room: Room,
+        seen_scripts: SeenScripts,
+        session_commands: SessionCommands,
+        turns: Turns,
+        watches: Watches,
+        busy: Busy,
+    ) -> None:
         self._node = node
+        self._shard = state.shard
+        self._channels = channels
+        self._clocks = clocks
+        self._observer = observer
+        self._redirect = redirect
+        self._room = room
+        self._seen_scripts = seen_scripts
+        self._session_commands = session_commands
+        self._turns = turns
+        self._watches = watches
         self.settings = node.settings
         self.busy = busy
         self._interpreter = self._new_interpreter()
@@ -164,7 +163,7 @@ class Scripts:
         )
 
     def _take_seed(self) -> int | None:
-        return self._node.shard.trial.take_seed()
+        return self._shard.trial.take_seed()
 
     def _follow_limit(self) -> None:
         self._interpreter = self._new_interpreter()
@@ -188,11 +187,11 @@ class Scripts:
 
     def knows(self, sha: bytes) -> bool:
         """Whether a script can be called by its SHA-1."""
-        return self._maybe_source(self._node.shard.keyspace.library, sha) is not None
+        return self._maybe_source(self._shard.keyspace.library, sha) is not None
 
     def _maybe_source(self, library: Library, sha: bytes) -> bytes | None:
         name = sha.lower().decode("latin-1")
-        return library.scripts.get(name) or self._node.seen_scripts.maybe_get(name)
+        return library.scripts.get(name) or self._seen_scripts.maybe_get(name)
 
     def _source(self, library: Library, sha: bytes) -> bytes:
         source = self._maybe_source(library, sha)
@@ -226,7 +225,7 @@ class Scripts:
         source = self._source(library, word) if by_sha else word
         is_reused = by_sha or source in self._compiled
         script = self.compile(source)
-        self._node.seen_scripts.put(script.sha, source)
+        self._seen_scripts.put(script.sha, source)
         if script.sha not in library.scripts:
             if is_reused or library.script_count() < MANY_SCRIPTS:
                 trial.record([b"REDRAFT", b"SCRIPT", source])
@@ -250,13 +249,13 @@ class Scripts:
     def _admit(self, flags: frozenset[str]) -> None:
         """Refuse a script that has flags before it begins, if it is not for a cluster or may write more than there is
         room for. Raises CommandError."""
-        if "no-cluster" in flags and self._node.redirect.mode == "cluster":
+        if "no-cluster" in flags and self._redirect.mode == "cluster":
             raise CommandError(NO_CLUSTER)
         if flags.isdisjoint(NEEDS_NO_ROOM) and self.is_full():
             raise CommandError(self.refusal)
 
     def _begin_writing(self, trial: Trial, argv: list[bytes], flags: frozenset[str] | None) -> Call:
-        kind = ShownWritingCall if self._node.observer.monitors else WritingCall
+        kind = ShownWritingCall if self._observer.monitors else WritingCall
         call = kind(self, trial, flags or NO_FLAGS, [argv])
         return call if self.check_keys is None else self._confined(call, flags, [argv])
 
@@ -280,7 +279,7 @@ class Scripts:
     def _series(
         self, trial: Trial, argvs: list[list[bytes]], sha: str, function: str | None, flags: frozenset[str] | None
     ) -> list[Any] | None:
-        if self._node.observer.monitors or not self.surely_has_room() or len(alike := _alike(argvs)) < 2:
+        if self._observer.monitors or not self.surely_has_room() or len(alike := _alike(argvs)) < 2:
             return None
         words, blind = list(chain.from_iterable(map(_WORDS, alike))), None
         if flags:
@@ -303,7 +302,7 @@ class Scripts:
         source = self._source(context.keyspace.library, argv[1]) if by_sha else argv[1]
         script = self.compile(source)
         if not by_sha:
-            self._node.seen_scripts.put(script.sha, source)
+            self._seen_scripts.put(script.sha, source)
         if script.flags is not None:
             self._admit(script.flags)
             if "no-writes" not in script.flags:
@@ -327,7 +326,7 @@ class Scripts:
         database = context.database
         self.busy.begin(argv)
         try:
-            call = (ShownReadingCall if self._node.observer.monitors else ReadingCall)(self, context)
+            call = (ShownReadingCall if self._observer.monitors else ReadingCall)(self, context)
             reply = run(self._confined(call, flags, [argv]))
         finally:
             self.busy.end()
@@ -345,21 +344,21 @@ class Scripts:
         except CommandError:
             return False  # only a leader can say that there is no such script
 
-    def run_without_data(self, command: Command, context: SessionContext, argv: list[bytes]) -> Any:
+    def run_without_data(self, command: Command, context: CallContext, argv: list[bytes]) -> Any:
         """Run a script for which `allows_stale` holds, at a node without a leader. Raises CommandError."""
         flags, run = self._look_up_here(command, argv)
         self._admit(flags)
-        self._node.seen_scripts.look_at(command, argv)
-        kind = ShownStaleCall if self._node.observer.monitors else StaleCall
+        self._seen_scripts.look_at(command, argv)
+        kind = ShownStaleCall if self._observer.monitors else StaleCall
         self.busy.begin(argv)
         try:
-            return run(kind(self, context.session.database, self._node.shard.keyspace.limit))
+            return run(kind(self, context.session.database, self._shard.keyspace.limit))
         finally:
             self.busy.end()
 
     def _look_up_here(self, command: Command, argv: list[bytes]) -> tuple[frozenset[str], Callable[[Call], Any]]:
         """The flags of what a command calls, as this node knows it, and how to run that. Raises CommandError."""
-        library, first = self._node.shard.keyspace.library, 3 + _count_keys(argv)
+        library, first = self._shard.keyspace.library, 3 + _count_keys(argv)
         keys, arguments = argv[3:first], argv[first:]
         if command.traits.isdisjoint((CARRIES_SCRIPT, NAMES_SCRIPT)):
             functions, function = self.functions.find(library, argv[1])
@@ -403,47 +402,47 @@ class Scripts:
 
     def next_us(self, state_ms: int) -> int:
         """The time for a script, not before the state's: no two see the same."""
-        self._last_us = max(self._last_us + 1, self._node.state_us(), state_ms * 1000)
+        self._last_us = max(self._last_us + 1, self._clocks.now_us(), state_ms * 1000)
         return self._last_us
 
     def show(self, database: int, argv: list[bytes]) -> None:
         """Show a command that a script has called to those who monitor."""
-        self._node.observer.feed_monitors_of_script(database, argv)
+        self._observer.feed_monitors_of_script(database, argv)
 
     def surely_has_room(self) -> bool:
         """Whether nobody need ask `is_full` during this trial."""
-        return not self._node.room.may_be_full()
+        return not self._room.may_be_full()
 
     def is_full(self) -> bool:
         """Whether there is no room for more."""
-        return self._node.room.is_full()
+        return self._room.is_full()
 
     @property
     def refusal(self) -> str:
         """The error for a command that needs room when there is none."""
-        return self._node.room.refusal
+        return self._room.refusal
 
     def answer(self, command: Command, argv: list[bytes]) -> Any:
         """Execute a command of the session or the node; it runs for a dummy client, as in Redis."""
         client = Session(0, "", "", RequestParser(NO_LIMITS), 0)
-        return self._node.router.session_reply(client, command, argv, None, in_transaction=True)
+        return self._session_commands.execute(client, command, argv, None, in_transaction=True)
 
     def on_tried(self, batch: Batch) -> None:
         """The scripts of a batch were tried: it is known which keys it will change."""
-        self._node.watches.on_tried(batch)
+        self._watches.on_tried(batch)
 
     def end_turn(self, owner: object, spent_ns: int, take_out: Callable[[], list[list[bytes]]]) -> bool:
         """Whether a client's scripts have had their turn of a trial. Its later calls wait for the next one, unless
         monitors were shown them already."""
         if spent_ns < TURN_NS:
             return False
-        if type(owner) is Segment and not self._node.observer.monitors:
-            self._node.turns.take_back(owner, take_out)
+        if type(owner) is Segment and not self._observer.monitors:
+            self._turns.take_back(owner, take_out)
         return True
 
     def foretell(self, command: Command, argv: list[bytes]) -> int:
         """How many clients will hear what a script publishes, which it does when what it wrote can be seen."""
-        return self._node.channels.audience(kind_of(command), argv[1])
+        return self._channels.audience(kind_of(command), argv[1])
 
 
 _FEW = {b"%d" % count: count for count in range(32)}

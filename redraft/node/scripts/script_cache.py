@@ -16,37 +16,20 @@ answered NOSCRIPT, and libraries send the source then, as to another node of a R
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Protocol
-
 from redraft.commands.command import Command, Kind
 from redraft.commands.traits import CARRIES_SCRIPT, NAMES_SCRIPT
 from redraft.ids import GroupId, Term
 from redraft.keyspace.library import ScriptCache, sha1
-
-if TYPE_CHECKING:
-    from redraft.shard.shard import Shard
+from redraft.node.base.state import NodeState, ShardState
+from redraft.shard.shard import Shard
 
 MAX_SEEN_SCRIPTS = 10_000
-
-
-class Side(Protocol):
-    """What this module needs from a node's side of a shard."""
-
-    shard: Shard
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
 
 
 class SeenScripts:
     """The sources by SHA-1; the oldest are forgotten when they are too many."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeState[ShardState]) -> None:
         self._node = node
         self._cache = ScriptCache({}, MAX_SEEN_SCRIPTS)
         self._flushes: dict[GroupId, int] = {}

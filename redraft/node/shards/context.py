@@ -1,113 +1,307 @@
-"""A node's side of a shard: the node as the parts of one shard see it.
+"""One shard of a node: its state, its components, and the events that connect them.
 
-Theory. A part that works for one shard needs the other parts of that shard (who leads it, what waits for it, its
-flushes) and those that all shards share (clients, other nodes, settings). Together they are the shard's *side* of the
-node. For the first shard that is the node itself, so a node with one shard has nothing else. For each further shard it
-is a `FurtherSide`, with parts of its own for the shard, and the whole node's for the rest. What a tick does is the
-node's alone (`node`).
-
-Example. `SET k v` of a client goes to the side of k's shard (`switch`): its `router` puts the write into that shard's
-batch, and the client's reply into the desk that all sides share.
+A node has a context for every shard of the cluster. Where it holds no replica, the context only tracks the leader and
+forwards commands. Components are built bottom-up, and each calls only those built before it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
 
-from redraft.ids import SLOT_COUNT, NodeId
-from redraft.node.parts import Parts
-from redraft.node.transport.clock_messages import ClockWord
+from redraft.ids import NodeId
+from redraft.keyspace.keyspace import Keyspace
+from redraft.node.admission.checks import Admission
+from redraft.node.admission.redirect import Redirect
+from redraft.node.admission.session_commands import CallContext, SessionCommands
+from redraft.node.base.events import Event
+from redraft.node.base.state import ShardState
+from redraft.node.dispatch.dispatcher import Router
+from redraft.node.dispatch.forward_request import ForwardedRequest
+from redraft.node.dispatch.read_batcher import Crowd
+from redraft.node.dispatch.resolver import Resolver
+from redraft.node.dispatch.transaction import Exec
+from redraft.node.forwarding.follower_dispatch import Away
+from redraft.node.forwarding.request_handler import Guests
+from redraft.node.forwarding.write_batcher import Bundles
+from redraft.node.replica.blocking import Blocking
+from redraft.node.replica.durability_waits import DurabilityWaits
+from redraft.node.replica.eviction import Evictor
+from redraft.node.replica.expiry import Reaper
+from redraft.node.replica.flusher import Flusher, ShardStorage
+from redraft.node.replica.leadership import Leadership
+from redraft.node.replica.memory_quota import Room
+from redraft.node.replica.notifications import Notifications
+from redraft.node.replica.proxy_sessions import ProxySessions
+from redraft.node.replica.watches import Watches
+from redraft.node.replica.write_quota import WriteQuota
+from redraft.node.scripts.runner import Scripts
+from redraft.node.shards.ready_loop import Replica
+from redraft.node.shards.services import Factories, NodeServices
 from redraft.raft.messages import SnapshotMeta
-
-if TYPE_CHECKING:
-    from redraft.node.clients.session import Session
-    from redraft.node.routing.shard_router import Switch
-
-SHARED = (
-    "busy", "carrier", "channels", "clock", "cluster", "copier", "desk", "disk_watch", "door", "flush_queue",
-    "founding", "front", "incoming", "input", "jobs", "loading", "log_repair", "members", "membership", "memory",
-    "now_ms", "observer", "often", "pause", "peers", "placing", "plain", "pools", "process", "random", "receive",
-    "resting", "run_id", "seen_scripts", "settings", "shutdown_requested", "slices", "slot_map", "spreads",
-    "integrity", "limits", "log_retention", "started_ns", "statistics", "steady_ms", "table", "turns", "wall_clocks",
-)  # fmt: skip
-"""The attributes that a side shares with its node from the beginning."""
-SHARED_LATER = ("changes", "config", "duplicates", "eviction_hold", "liveness", "pace", "stopping")
-"""The attributes that it shares once the config group exists."""
+from redraft.shard.shard import AppliedPoint, Shard
+from redraft.values.thresholds import Thresholds
 
 
-class Side(Parts):
-    """One node's side of a shard."""
+class Stored(NamedTuple):
+    """A shard's data on this node's disk."""
 
-    whole: Side
-    """The node that this is a side of."""
-    sides: list[Side]
-    """The node's side of each of its shards, in the order of their groups: itself for the first one."""
+    loaded: tuple[Keyspace, AppliedPoint]
+    """The keyspace in the image, and the log position that it reflects."""
+    storage: ShardStorage
 
-    # Only the node itself has these.
-    visited: list[Side]
-    """The sides that have work: only they are visited by ticks."""
-    awake: list[Side]
-    """The sides that get Raft ticks: the first one, and those that do not rest (`resting`)."""
-    in_turn: Sequence[Side]
-    """Those of `awake` whose other parts the last Raft tick has looked after, too (`Resting.whose_turn`)."""
-    switch: Switch | None
-    """Takes commands to their sides; None while there is only one side."""
 
-    is_visited = True
-    is_stirred = False
-    """Whether something has stirred this side since the last tick began: it is visited in the next one at least."""
-    rests = False
-    """Whether this side's group has no heartbeats and no elections for now."""
-    idle_ticks = 0
-    """Raft ticks since this side last had work."""
+class Side(ShardState):
+    """The components of one shard on one node. `Node.add_shard` creates it."""
 
-    # Ticks.
+    def __init__(
+        self,
+        node: NodeServices[Side],
+        shard: Shard,
+        storage: ShardStorage,
+        new_context: Callable[[Side], CallContext],
+        factories: Factories,
+    ) -> None:
+        super().__init__(node, shard)
+        self.needs_leader: Event[[ForwardedRequest]] = Event()
+        """A request cannot be executed locally and must be forwarded to the leader."""
 
-    def stir(self) -> None:
-        """There is something to do on this side: ticks visit it from now on."""
-        self.idle_ticks = 0
-        if self.rests:
-            self.rise()
-        self.visit()
+        # The replica.
+        self.clocks = factories.clocks(node, self, node.peers, node.wall_clocks)
+        self.leadership = Leadership(node, self, self.clocks, node.desk, node.peers, node.wall_clocks)
+        self.watches = Watches(shard.keyspace, node.table)
+        self.proxies = ProxySessions(node, self, node.desk, node.peers)
+        self.blocking = Blocking(node, self, node.desk, node.observer, self.proxies, self.watches)
+        self.durability_waits = DurabilityWaits(node.desk, node.clock, shard.raft)
+        self.flusher = Flusher(
+            node,
+            self,
+            node.flush_queue,
+            node.flushers,
+            node.jobs,
+            self.leadership,
+            storage,
+            node.log_retention,
+            node.integrity,
+        )
+        self.reaper = Reaper(node, self, node.pause)
+        self.room = Room(node, self, node.duplicates, node.eviction_hold, node.rooms)
+        self.quota = WriteQuota(node.settings, node.limits, self.room, shard)
+        self.evictor = Evictor(node, self, node.duplicates, node.pause, node.peers, self.room, self.watches)
+        self.notifications = Notifications(node, self, node.channels)
 
-    def rise(self, silent_ticks: int = 0) -> None:
-        """This side rests no more; from its leader's node nothing has come for `silent_ticks`."""
-        self.whole.raft_clock.wake()
-        if self is not self.whole:
-            self.whole.awake.append(self)
-        self.resting.wake(self, silent_ticks)
-        self.visit()
+        # Local execution.
+        self.admission = Admission(node, self.room)
+        self.redirect = Redirect(node, self, node.members, node.peers)
+        self.session_commands = SessionCommands(node, node.observer, node.slices, node.statistics, new_context(self))
+        self.scripts = Scripts(
+            node,
+            self,
+            node.channels,
+            self.clocks,
+            node.observer,
+            self.redirect,
+            self.room,
+            node.seen_scripts,
+            self.session_commands,
+            node.turns,
+            self.watches,
+            node.busy,
+        )
+        self.resolver = Resolver(
+            node,
+            self,
+            self.admission,
+            node.founding,
+            node.pause,
+            node.peers,
+            self.redirect,
+            self.room,
+            self.scripts,
+            node.slot_map,
+        )
+        self.crowd = Crowd(node, self, node.desk, self.leadership, node.turns)
+        self.router = Router(
+            node,
+            self,
+            self.blocking,
+            node.busy,
+            self.crowd,
+            node.desk,
+            node.observer,
+            node.pause,
+            self.quota,
+            self.reaper,
+            self.resolver,
+            self.room,
+            self.scripts,
+            self.session_commands,
+            node.statistics,
+            node.turns,
+            self.watches,
+        )
+        self.exec = Exec(
+            node,
+            self,
+            node.channels,
+            node.desk,
+            self.needs_leader,
+            node.observer,
+            self.quota,
+            self.resolver,
+            self.router,
+            self.session_commands,
+            self.watches,
+        )
 
-    def visit(self) -> None:
-        """Have the next tick visit this side, though there may be nothing to do."""
-        self.is_stirred = True
-        if not self.is_visited:
-            self.is_visited = True
-            self.whole.visited.append(self)
-            if self is not self.whole:
-                self.look_at_clock()
+        # Execution at another node, or for another node.
+        self.reads = factories.reads(
+            node,
+            self,
+            self.clocks,
+            self.crowd,
+            node.desk,
+            self.leadership,
+            self.needs_leader,
+            node.peers,
+            self.router,
+            node.slot_map,
+            node.turns,
+        )
+        self.bundles = Bundles(node, self, node.desk, self.needs_leader)
+        self.forwarding = factories.forwarding(
+            node,
+            self,
+            self.blocking,
+            self.bundles,
+            node.desk,
+            self.exec,
+            self.leadership,
+            node.liveness,
+            node.observer,
+            node.pause,
+            node.peers,
+            self.reads,
+            self.redirect,
+            self.resolver,
+            self.room,
+            self.router,
+            node.slot_map,
+            node.turns,
+            self.watches,
+        )
+        self.away = Away(
+            node,
+            self,
+            self.bundles,
+            self.forwarding,
+            node.peers,
+            self.reads,
+            self.redirect,
+            self.resolver,
+            self.router,
+            node.seen_scripts,
+            node.turns,
+            self.watches,
+        )
+        self.guests = Guests(
+            node,
+            self,
+            self.admission,
+            self.blocking,
+            node.desk,
+            self.exec,
+            self.forwarding,
+            self.leadership,
+            node.pause,
+            node.peers,
+            self.proxies,
+            self.router,
+            node.slot_map,
+            node.turns,
+            self.watches,
+        )
 
-    def drop_idle_sides(self) -> None:
-        """Remove the sides that have nothing left to do from `visited`. Called on the node itself."""
-        visited = self.visited
-        self.visited = []
-        for side in visited:
-            side.is_visited = side.is_stirred or side.replica.is_busy()
-            side.is_stirred = False
-            if side.is_visited:
-                self.visited.append(side)
+        self.replica = Replica(
+            node,
+            self,
+            self.blocking,
+            self.clocks,
+            node.desk,
+            self.durability_waits,
+            self.evictor,
+            self.flusher,
+            node.flushers,
+            self.forwarding,
+            self.leadership,
+            node.memory,
+            node.peers,
+            self.proxies,
+            self.reads,
+            self.reaper,
+            self.room,
+            node.turns,
+            self.watches,
+            storage,
+        )
+        self._subscribe()
+        self._register(node)
+
+    def _subscribe(self) -> None:
+        """Connect the events of this shard's components."""
+        self.scheduled.subscribe(self.look_at_clock)
+        self.needs_leader.subscribe(self.forwarding.forward)
+        self.router.permit_missing.subscribe(self.away.route)
+        self.crowd.unbatched.subscribe(self.reads.execute_alone)
+        leadership = self.leadership
+        for part in (
+            self.replica, self.blocking, self.forwarding, self.watches, self.reads, self.durability_waits, self.guests,
+            self.evictor,
+        ):  # fmt: skip
+            leadership.lost.subscribe(part.on_leadership_lost)
+        leadership.peer_deposed.subscribe(self.forwarding.on_leader_lost, self.reads.on_lost)
+        leadership.won.subscribe(self.clocks.lead, self.blocking.clear)
+        leadership.became_ready.subscribe(self.room.look)
+        leadership.refreshed.subscribe(self.forwarding.step)
+        leadership.transferring.subscribe(partial(self.replica.propose, everything=True))
+        self.shard.raft.on_asked = self.stir
+        self.shard.trial.quota = self.quota
+        self.scripts.follow(self.shard)
+
+    def _register(self, node: NodeServices[Side]) -> None:
+        """Connect this shard to the node's shared components and settings."""
+        node.rooms.append(self.room)
+        node.flushers.append(self.flusher)
+        node.limits.add_shard(self.shard)
+        node.liveness.add(self.shard.group, self.shard.raft)
+        node.observer.adopt(self)
+        node.observer.was_reset.subscribe(self.evictor.reset_statistics)
+        node.unpaused.subscribe(self._expire_overdue_keys)
+        self.shard.executor.on_slow = node.observer.on_slow
+        for name in Thresholds.__struct_fields__:
+            node.settings.on_change(name.replace("_", "-"), self.leadership.follow_thresholds)
+        for name in ("maxmemory", "maxmemory-policy"):
+            node.settings.on_change(name, self.room.look)
+        for name in ("maxmemory-policy", "lfu-log-factor", "lfu-decay-time"):
+            node.settings.on_change(name, self.evictor.follow_policy)
+        self.evictor.follow_policy()
+
+    def _expire_overdue_keys(self) -> None:
+        """Delete the keys that expired during a pause before a resumed client can count them."""
+        if not self.rests:
+            self.visit()
+            self.reaper.step()
+
+    def update_time(self, now_ns: int) -> None:
+        """Refresh `state_ms` for the monotonic time `now_ns`."""
+        self.state_ms = self.clocks.now_ns(now_ns) // 1_000_000
 
     def look_at_clock(self) -> None:
-        """Update the time of a side that was not visited and is about to execute, so that it hides expired keys."""
-        self.whole.tell_time(self)
+        """Refresh the time of a shard that this tick has not visited, so that reads hide expired keys."""
+        self.update_time(self._node.clock.monotonic_ns())
         if self.shard.raft.leader is not None:
             self.shard.present.set_clock(self.state_ms)
-
-    def tell_time(self, side: Side) -> None:
-        """Tell a further side what time it is; each shard's state has its own."""
-        side.now_ms, side.steady_ms = self.now_ms, self.steady_ms
-        side.state_ms = side.clocks.now_ns(self.clock.monotonic_ns()) // 1_000_000
 
     def tick_group(self, now_ms: int) -> None:
         """A Raft clock interval has passed: give this side's member its tick."""
@@ -124,108 +318,13 @@ class Side(Parts):
         self.forwarding.tick()
         self.evictor.tell()
 
-    # What all sides share.
-
-    def is_plain(self) -> bool:
-        """Whether the node's state lets commands skip the resolver. The field `plain` caches the answer."""
-        node = self.whole
-        return not (node.loading or node.observer.monitors or node.pause.in_force)
-
-    def congested(self) -> bool:
-        """Whether clients should not be read: too much is proposed and not committed."""
-        return not self.loading and True in [side.shard.congested for side in self.whole.visited]
-
-    def clock_word(self) -> ClockWord:
-        """What this node's clocks show, with the times of all shards' states."""
-        now_ns = self.clock.monotonic_ns()
-        return self.whole.clocks.word([side.clocks.state_word(now_ns) for side in self.whole.awake[1:]])
-
-    def on_mode_changed(self) -> None:
-        """The node has loaded, or a pause or a monitor has come or gone. `Pause` and `Observer` call this."""
-        plain = self.is_plain()
-        for side in self.sides:
-            side.plain = plain
-
-    def end_loading(self) -> None:
-        """This side has its data, and takes commands from now on."""
-        self.loading = False
-        if self is self.whole:
-            self.on_mode_changed()
-
-    def follow_slots(self) -> None:
-        """The config table or a local shard's slots have changed: update the routing."""
-        node = self.whole
-        ownership = node.shard.keyspace.ownership
-        has_lost_slots = ownership is not None and ownership.slots != ((0, SLOT_COUNT - 1),)
-        if node.switch is None and (len(node.config.table.shards) > 1 or has_lost_slots):  # the table may be old
-            node.divide()
-        if node.slot_map.refresh() and node.switch is not None:
-            node.switch.look_again()
-
-    def unwatch(self, session: Session) -> None:
-        """A session watches nothing any more, here or at the leader."""
-        side = self.sides[session.side]
-        if session.watches_remotely:
-            side.forwarding.forget_guest(session)
-        side.watches.unwatch(session)
-
-    # Looking in.
-
-    @property
-    def id(self) -> NodeId:
-        """The id of this node."""
-        return self.shard.raft.id
-
-    def is_in_charge(self) -> bool:
-        """Whether this node would execute a client's command for the shard: it serves, or it leads and has no lease
-        only because of a rest, or it governs and a majority has answered it lately. No read may rely on this."""
-        leader = self.shard.raft.leader
-        if self.serves or leader is None:
-            return self.serves
-        return self.rests or leader.is_waking() or (self.governs and leader.was_answered_lately(self.monotonic_ms()))
-
-    def monotonic_ms(self) -> int:
-        """The time that leases go by, now."""
-        return self.clock.monotonic_ns() // 1_000_000
-
-    def databases(self) -> int:
-        """How many databases clients may select: as many as the log says, or is about to say where this node leads.
-        (Where other nodes hold the first shard, the settings say it.)"""
-        if self.loading or self.shard.raft.leader is not None or not self.shard.is_held:
-            return self.settings.databases
-        return self.shard.keyspace.limit
-
-    def flush(self, on_done: Callable[[], None] | None = None) -> None:
-        """Write all shards' memtables into their images; `on_done` is called when all are durable."""
-        left = len(self.sides)
-
-        def on_side_flushed() -> None:
-            nonlocal left
-            left -= 1
-            if not left and on_done is not None:
-                on_done()
-
-        for side in self.sides:
-            side.stir()
-            side.flusher.request(None if on_done is None else on_side_flushed)
-
-    def evictable_bytes(self) -> int:
-        """The bytes of the keys that may be evicted."""
-        return self.evictor.evictable_bytes()
-
-    def state_us(self) -> int:
-        """The state's time now, in microseconds; this node's own while it loads."""
-        return self.clock.now_us() if self.loading else self.clocks.now_ns(self.clock.monotonic_ns()) // 1000
-
     def check_parts(self) -> None:
         """Assert the invariants of what concerns this shard."""
         for part in (
-            self.shard, self.watches, self.blocking, self.bundles, self.crowd, self.forwarding, self.guests, self.reads,
+            self.shard, self.watches, self.blocking, self.bundles, self.crowd, self.forwarding, self.proxies, self.reads,
             self.durability_waits, self.evictor,
         ):  # fmt: skip
             part.check()
-
-    # Other nodes.
 
     def lose_link(self, peer: NodeId) -> None:
         """The link to a node is gone, and with it what was under way for this shard."""
@@ -240,26 +339,3 @@ class Side(Parts):
     def on_snapshot_failed(self, peer: NodeId) -> None:
         """A snapshot of this side's shard did not arrive: begin anew with that node."""
         self.shard.raft.on_lost(peer)
-
-
-class FurtherSide(Side):
-    """One node's side of a shard that is not its first."""
-
-    def __init__(self, node: Side) -> None:
-        for name in SHARED:
-            setattr(self, name, getattr(node, name))
-        self.whole = node
-        self.sides, self.place = node.sides, len(node.sides)
-        self.state_ms = node.state_ms
-        self.governs = self.serves = self.is_visited = self.is_stirred = self.rests = self.reads_snapshot = False
-        self.idle_ticks = 0
-        self.on_flushed = lambda: None
-        self.prepared_snapshot = None
-        self.wanting_snapshot = []
-        self.sending_snapshots = {}
-
-
-def share_config(side: Side) -> None:
-    """Give a side the parts that exist once the node has its config group."""
-    for name in SHARED_LATER:
-        setattr(side, name, getattr(side.whole, name))

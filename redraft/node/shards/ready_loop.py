@@ -8,45 +8,38 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple
 
 from redraft.errors import DamagedDataError
-from redraft.ids import CONFIG_GROUP, GroupId
+from redraft.ids import CONFIG_GROUP, GroupId, NodeId
 from redraft.node.base.slot_map import place_of
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.registry import Desk
+from redraft.node.clients.scheduler import Turns
 from redraft.node.clients.session import Session
 from redraft.node.clients.unknown_outcome import tells_of_lost_leader
+from redraft.node.forwarding.forwarder import Forwarding
+from redraft.node.forwarding.read_index import Reads
 from redraft.node.forwarding.requeue import begin_again
-from redraft.node.replica.blocking import FOLLOW_MS, Taker
+from redraft.node.peers.amnesia import Memory
+from redraft.node.replica.blocking import FOLLOW_MS, Blocking, Taker
+from redraft.node.replica.durability_waits import DurabilityWaits
+from redraft.node.replica.eviction import Evictor
+from redraft.node.replica.expiry import Reaper
+from redraft.node.replica.flusher import Flusher, ShardStorage
+from redraft.node.replica.leadership import Leadership
+from redraft.node.replica.memory_quota import Room
+from redraft.node.replica.proxy_sessions import ProxySessions
+from redraft.node.replica.shard_clock import Clocks
+from redraft.node.replica.watches import Watches
+from redraft.node.transport.outbox import Peers
 from redraft.raft.member import RaftNode
 from redraft.raft.messages import EntryKind, SnapshotMeta
 from redraft.raft.ready import Ready
 from redraft.resp.encoder import ENCODED_OK, encode, encode_all
 from redraft.resp.reply import OK
-from redraft.shard.shard import Outcome, Shard
-
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.common.clock import Clock
-    from redraft.config.settings import Settings
-    from redraft.ids import Index, NodeId
-    from redraft.node.clients.registry import Desk
-    from redraft.node.clients.scheduler import Turns
-    from redraft.node.forwarding.forwarder import Forwarding
-    from redraft.node.forwarding.read_index import Reads
-    from redraft.node.forwarding.request_handler import Guests
-    from redraft.node.peers.amnesia import Memory
-    from redraft.node.placement.membership import Membership
-    from redraft.node.replica.blocking import Blocking
-    from redraft.node.replica.durability_waits import DurabilityWaits
-    from redraft.node.replica.eviction import Evictor
-    from redraft.node.replica.expiry import Reaper
-    from redraft.node.replica.flusher import Flusher, ShardStorage
-    from redraft.node.replica.leadership import Leadership
-    from redraft.node.replica.memory_quota import Room
-    from redraft.node.replica.shard_clock import Clocks
-    from redraft.node.replica.watches import Watches
-    from redraft.node.transport.outbox import Peers
-    from redraft.shard.batch import Batch
+from redraft.shard.batch import Batch
+from redraft.shard.shard import Outcome
 
 log = logging.getLogger("redraft.node")
 
@@ -75,66 +68,53 @@ class Persist(NamedTuple):
         return any(entry.kind is EntryKind.CHANGE for entry in self.ready.entries)
 
 
-class Repairs(Protocol):
-    """Repairs a damaged log store; no Ready is taken meanwhile."""
-
-    is_under_way: bool
-
-
-class Side(Protocol):
-    """What this module needs from the node's side of another shard."""
-
-    flusher: Flusher
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    blocking: Blocking
-    clock: Clock
-    clocks: Clocks
-    config: ConfigGroup
-    desk: Desk
-    evictor: Evictor
-    flusher: Flusher
-    forwarding: Forwarding
-    guests: Guests
-    leadership: Leadership
-    loading: bool
-    membership: Membership
-    memory: Memory
-    peers: Peers
-    prepared_snapshot: Index | None
-    reads: Reads
-    reads_snapshot: bool
-    reaper: Reaper
-    room: Room
-    serves: bool
-    settings: Settings
-    state_ms: int
-    steady_ms: int
-    turns: Turns
-    durability_waits: DurabilityWaits
-    wanting_snapshot: list[NodeId]
-    watches: Watches
-
-    @property
-    def log_repair(self) -> Repairs: ...
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
-
-    def follow_slots(self) -> None: ...
-
-    def stir(self) -> None: ...
-
-
 class Replica:
     """One shard at one node."""
 
-    def __init__(self, node: Host, shard: Shard, storage: ShardStorage) -> None:
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        state: ShardState,
+        blocking: Blocking,
+        clocks: Clocks,
+        desk: Desk,
+        durability_waits: DurabilityWaits,
+        evictor: Evictor,
+        flusher: Flusher,
+        flushers: Sequence[Flusher],
+        forwarding: Forwarding,
+        leadership: Leadership,
+        memory: Memory,
+        peers: Peers,
+        proxies: ProxySessions,
+        reads: Reads,
+        reaper: Reaper,
+        room: Room,
+        turns: Turns,
+        watches: Watches,
+        storage: ShardStorage,
+    ) -> None:
         self._node = node
-        self._shard = shard
+        self._state = state
+        self._shard = state.shard
+        self._blocking = blocking
+        self._clocks = clocks
+        self._desk = desk
+        self._durability_waits = durability_waits
+        self._evictor = evictor
+        self._flusher = flusher
+        self._flushers = flushers
+        self._forwarding = forwarding
+        self._leadership = leadership
+        self._memory = memory
+        self._peers = peers
+        self._proxies = proxies
+        self._reads = reads
+        self._reaper = reaper
+        self._room = room
+        self._turns = turns
+        self._watches = watches
+        shard = self._shard
         self._storage = storage
         self._last_input_ns = 0
         self._ownership, self._conf = shard.keyspace.ownership, shard.applied.conf
@@ -152,19 +132,18 @@ class Replica:
 
     def begin_tick(self) -> None:
         """Do what has come due."""
-        node = self._node
         if self._shard.raft.leader is not None:
-            self._shard.present.set_clock(node.state_ms)
-        node.reaper.step()
-        if node.settings.maxmemory:
-            node.room.look()
-        node.evictor.step(begins_tick=True)
+            self._shard.present.set_clock(self._state.state_ms)
+        self._reaper.step()
+        if self._node.settings.maxmemory:
+            self._room.look()
+        self._evictor.step(begins_tick=True)
 
     def end_tick(self, *, idle: bool) -> None:
         """Do the tick's share of background work. `idle`: there was no input."""
         self._shard.tries_no_more = False
         monotonic_ns = self._node.clock.monotonic_ns
-        self._node.flusher.step()
+        self._flusher.step()
         if not idle:
             self._last_input_ns = monotonic_ns()
         elif self._may_settle():
@@ -180,10 +159,9 @@ class Replica:
 
     def wants_tick(self) -> bool:
         """Whether another tick should follow at once."""
-        node = self._node
-        if self._is_behind or self._shard.may_propose() or node.flusher.active() or self._may_settle():
+        if self._is_behind or self._shard.may_propose() or self._flusher.active() or self._may_settle():
             return True
-        return node.reaper.is_behind() or node.evictor.is_behind()
+        return self._reaper.is_behind() or self._evictor.is_behind()
 
     def is_busy(self) -> bool:
         """Whether the next tick must visit this shard even if nothing new happens to it."""
@@ -194,19 +172,19 @@ class Replica:
         `entries_first` see `Node.drive_raft`."""
         node = self._node
         shard, raft = self._shard, self._shard.raft
-        if self.lets_go and not (node.flusher.uses_image() or node.reads_snapshot or raft.installs):
+        if self.lets_go and not (self._flusher.uses_image() or self._state.reads_snapshot or raft.installs):
             self._let_go()
         self.propose()
         self._is_behind = False
-        while raft.has_ready() and not node.log_repair.is_under_way:
+        while raft.has_ready() and not node.is_repairing_log:
             self.has_moved = True
             if self._applied_ms == node.steady_ms and self._is_late():
                 self._is_behind = True
                 break
             if raft.leader is not None and not raft.is_alone and shard.has_writes():
-                node.leadership.hold_commit()
+                self._leadership.hold_commit()
             ready = raft.ready(entries_first=entries_first)
-            node.peers.send_raft(shard.group, ready.urgent)
+            self._peers.send_raft(shard.group, ready.urgent)
             if ready.wanting_snapshot:
                 self._want_snapshot(ready.wanting_snapshot)
             if ready.snapshot is not None:
@@ -221,29 +199,29 @@ class Replica:
                         self._look_whether_split_off()
                     self._follow_slots()
                 self.deliver(outcomes)
-                node.membership.step()
-                node.blocking.on_served(shard.executor.take_served())
-            if ready.reads or not node.serves:
-                node.forwarding.on_read_indexes(node.reads.on_read_states(ready.reads))
-                node.reads.step()
+                node.entries_applied.emit()
+                self._blocking.on_served(shard.executor.take_served())
+            if ready.reads or not self._state.serves:
+                self._forwarding.on_read_indexes(self._reads.on_read_states(ready.reads))
+                self._reads.step()
             if ready.must_sync:
                 return ready
-            node.peers.send_raft(shard.group, ready.messages)
+            self._peers.send_raft(shard.group, ready.messages)
             raft.advance(ready)
         if self.has_moved:
             self.has_moved = False
-            if not (node.serves and raft.is_alone):
-                node.leadership.follow()
-                if not node.serves and node.forwarding.held and raft.has_ready():
+            if not (self._state.serves and raft.is_alone):
+                self._leadership.follow()
+                if not self._state.serves and self._forwarding.held and raft.has_ready():
                     self._is_behind = True  # it has asked a majority for what is held, and the question must leave
-        if node.durability_waits.wanted:
-            node.durability_waits.step()
+        if self._durability_waits.wanted:
+            self._durability_waits.step()
         return None
 
     def _follow_slots(self) -> None:
         """Have the map of slots follow this replica: it goes by the replica's slots only while that is a member."""
         self._ownership, self._conf = self._shard.keyspace.ownership, self._shard.applied.conf
-        self._node.follow_slots()
+        self._node.slots_changed.emit()
 
     def _look_whether_split_off(self) -> None:
         """The shard had no slots. If a move has given it some, tell the flusher where they come from."""
@@ -252,7 +230,7 @@ class Replica:
         for move in (*table.moves.values(), *(each.move for each in reversed(table.ended))):
             if ownership is not None and (move.to, move.slots) == (self._shard.group, ownership.slots):
                 if place_of(move.source) < len(node.sides):
-                    node.flusher.on_split_off(node.sides[place_of(move.source)].flusher)
+                    self._flusher.on_split_off(self._flushers[place_of(move.source)])
                 return
 
     def _is_late(self) -> bool:
@@ -265,13 +243,12 @@ class Replica:
 
     def propose(self, *, everything: bool = False) -> None:
         """Propose what was gathered so far, if not too much is under way, or `everything`."""
-        node = self._node
         shard = self._shard
         if everything or shard.may_propose() or shard.congested:
-            if node.leadership.is_lost():
+            if self._leadership.is_lost():
                 self.has_moved = True  # check who leads, so that the gathered writes go there
                 return
-            outcomes = shard.propose(node.clocks.now_ms(), everything=everything)
+            outcomes = shard.propose(self._clocks.now_ms(), everything=everything)
             if outcomes:
                 self.deliver(outcomes)
 
@@ -282,7 +259,7 @@ class Replica:
         self.deliver(shard.refuse_gathered())
         if shard.has_in_flight():
             deadline_ns = self._node.clock.monotonic_ns() + FOLLOW_MS * 1_000_000
-            self._node.desk.timers.at(deadline_ns, lambda: self.deliver(shard.fail_in_flight(term)))
+            self._desk.timers.at(deadline_ns, lambda: self.deliver(shard.fail_in_flight(term)))
 
     def give_up(self) -> None:
         """The node stops, and does not learn any more what becomes of the writes under way."""
@@ -291,46 +268,44 @@ class Replica:
     def _want_snapshot(self, peers: Sequence[NodeId]) -> None:
         """Members need a copy of the image, which is made if there is none yet."""
         if self._shard.flushed:
-            self._node.wanting_snapshot += peers
+            self._state.wanting_snapshot += peers
         else:
-            self._node.flusher.request(lambda: self._node.wanting_snapshot.extend(peers))
+            self._flusher.request(lambda: self._state.wanting_snapshot.extend(peers))
 
     def let_go(self) -> None:
         """Others hold the shard: let go of what is here, once nothing is being made durable or read in a thread."""
         self.lets_go = True
-        self._node.stir()
+        self._state.stir()
 
     def _let_go(self) -> None:
         log.info("shard %d: this node was taken out, and lets go of what it had", self._shard.group)
-        self._node.memory.let_go(self._shard.group, self._shard.raft)
-        self._replace(self._node.flusher.clear)
+        self._memory.let_go(self._shard.group, self._shard.raft)
+        self._replace(self._flusher.clear)
         self.lets_go = self.is_deaf = False
 
     def _install(self, meta: SnapshotMeta) -> None:
         log.info("shard %d: the snapshot of entry %d is installed", self._shard.group, meta.index)
-        self._replace(lambda: self._node.flusher.install(meta))
+        self._replace(lambda: self._flusher.install(meta))
 
     def _replace(self, replace: Callable[[], None]) -> None:
         """Have other data, or none, take the place of those that are here."""
-        node = self._node
         self.deliver(self._shard.fail_in_flight(self._shard.raft.term))
-        node.blocking.begin_reads_again()
+        self._blocking.begin_reads_again()
         replace()
         self._follow_slots()
-        node.prepared_snapshot = None
-        node.blocking.on_log_skipped()
-        node.watches.on_leadership_lost()
-        node.watches.follow(self._shard.keyspace)
+        self._state.prepared_snapshot = None
+        self._blocking.on_log_skipped()
+        self._watches.on_leadership_lost()
+        self._watches.follow(self._shard.keyspace)
 
     def deliver(self, outcomes: list[Outcome]) -> None:
         """Give the replies of executed batches to their sessions."""
-        node = self._node
         if free := [outcome.batch for outcome in outcomes if outcome.is_free]:
-            begin_again(node, free)
-        if outcomes and node.settings.maxmemory:
-            node.room.look()
-            node.evictor.step()
-        outgoing, group = node.desk.outgoing, self._shard.group
+            begin_again(self._desk, self._proxies, free)
+        if outcomes and self._node.settings.maxmemory:
+            self._room.look()
+            self._evictor.step()
+        outgoing, group = self._desk.outgoing, self._shard.group
         resumed: list[Session] = []
         for batch, replies, _ in outcomes:
             if replies and tells_of_lost_leader(replies[0][0]):
@@ -345,7 +320,7 @@ class Replica:
                 position = 0
                 for segment, count in takers:
                     if type(segment) is Taker:
-                        node.blocking.on_reply(segment, answers[position])
+                        self._blocking.on_reply(segment, answers[position])
                     elif segment is not None and count == 1:
                         segment.parts.append(encode(answers[position], segment.session.protocol))
                     elif segment is not None:
@@ -362,15 +337,15 @@ class Replica:
                     continue
                 session.drain()
                 outgoing[session] = None
-                if session.backlog and not session.segments and not node.turns.rests(session):
+                if session.backlog and not session.segments and not self._turns.rests(session):
                     resumed.append(session)
         if resumed:  # answer the waits that these batches have served, before other sessions go on
-            node.blocking.on_served(self._shard.executor.take_served())
+            self._blocking.on_served(self._shard.executor.take_served())
             for session in resumed:
-                node.desk.resume(session)
+                self._desk.resume(session)
 
     def _hang_up(self, batch: Batch) -> None:
-        desk = self._node.desk
+        desk = self._desk
         for segment in batch.owners:
             if desk.hangs_up_on(segment.session) and not segment.session.closed:
                 desk.hang_up(segment.session)
@@ -378,13 +353,12 @@ class Replica:
     def reload_keyspace(self) -> bool:
         """Write what changed to the image, read the image back, and go on with what it says (DEBUG RELOAD). False: the
         image is damaged, and the next flush makes it anew."""
-        node = self._node
-        node.flusher.run_to_end()
+        self._flusher.run_to_end()
         try:
             keyspace = self._storage.load()[0]
         except DamagedDataError as error:
-            node.flusher.on_image_damaged(error)
+            self._flusher.on_image_damaged(error)
             return False
         self._shard.executor.replace_keyspace(keyspace)
-        node.watches.follow(keyspace)
+        self._watches.follow(keyspace)
         return True

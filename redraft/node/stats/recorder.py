@@ -3,72 +3,52 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Protocol
 
 from redraft.commands.command import LONGEST_BITS, Command
+from redraft.node.base.events import Event
+from redraft.node.base.state import NodeState, ShardState
 from redraft.node.clients.migrate_request import CARRIER_ADDRESS
+from redraft.node.clients.registry import Desk
 from redraft.node.clients.session import Session
 from redraft.node.stats.acl_log import AccessLog
 from redraft.node.stats.command_stats import public
+from redraft.node.stats.counters import NodeStatistics
 from redraft.node.stats.latency import LatencyMonitor
-from redraft.node.stats.remote_slowlog import PassesOn, Pooled, SlowElsewhere
+from redraft.node.stats.remote_slowlog import SlowElsewhere
 from redraft.node.stats.slowlog import SlowLog, shortened
+from redraft.node.transport.outbox import Peers
 from redraft.node.transport.slowlog_messages import NOT_SHOWN
 from redraft.resp.elements import replies
 from redraft.shard.slot_figures import SlotFigures
 
-if TYPE_CHECKING:
-    from redraft.commands.table import CommandTable
-    from redraft.common.clock import Clock
-    from redraft.config.settings import Settings
-    from redraft.node.clients.registry import Desk
-    from redraft.node.replica.eviction import Evictor
-    from redraft.node.stats.counters import NodeStatistics
-    from redraft.node.transport.outbox import Peers
-    from redraft.shard.shard import Shard
-
 NEVER_NS = 1 << 62
-
-
-class Side(PassesOn, Protocol):
-    """A node's side of a shard."""
-
-    evictor: Evictor
-    shard: Shard
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    clock: Clock
-    desk: Desk
-    now_ms: int
-    peers: Peers
-    settings: Settings
-    statistics: NodeStatistics
-    table: CommandTable
-
-    @property
-    def pools(self) -> Pooled: ...
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
 
 
 class Observer:
     """The observations of one node."""
 
-    def __init__(self, node: Host, on_monitors_changed: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        desk: Desk,
+        peers: Peers,
+        statistics: NodeStatistics,
+        on_monitors_changed: Callable[[], None],
+    ) -> None:
         self._node = node
+        self._desk = desk
+        self._statistics = statistics
         self._on_monitors_changed = on_monitors_changed
         self.slowlog: SlowLog = SlowLog()
-        self.elsewhere = SlowElsewhere(node, self.slowlog, self.refresh_slow)
+        self.elsewhere = SlowElsewhere(node, desk, peers, self.slowlog, self.refresh_slow)
         self.access_log = AccessLog()
         self.latency = LatencyMonitor()
         self.monitors: dict[int, Session] = {}
         """The sessions that called MONITOR, by id."""
         self.slow_ns = NEVER_NS
         """Commands that take at least so long are shown to SLOWLOG and LATENCY."""
+        self.was_reset: Event[[]] = Event()
+        """CONFIG RESETSTAT was called."""
 
     def add_monitor(self, session: Session) -> None:
         """Show every command to a session from now on."""
@@ -92,10 +72,10 @@ class Observer:
         self._show(database, None, argv)
 
     def _show(self, database: int, session: Session | None, argv: list[bytes]) -> None:
-        line = self._node.statistics.monitor_line(self._node.clock.now_us(), database, session, argv)
+        line = self._statistics.monitor_line(self._node.clock.now_us(), database, session, argv)
         for monitor in self.monitors.values():
             monitor.answer(line)
-            self._node.desk.outgoing[monitor] = None
+            self._desk.outgoing[monitor] = None
 
     def refresh_slow(self) -> None:
         """Recompute `slow_ns` from the thresholds of SLOWLOG (negative: never), here and at other nodes, and of LATENCY
@@ -116,7 +96,7 @@ class Observer:
         for side in self._node.sides:
             self.adopt(side)
 
-    def adopt(self, side: Side) -> None:
+    def adopt(self, side: ShardState) -> None:
         """Observe a shard like the others; what was counted of its slots is forgotten."""
         side.shard.executor.slow_ns = self.slow_ns
         side.shard.executor.slots = SlotFigures() if self._node.settings.cluster_slot_stats_enabled else None
@@ -134,7 +114,7 @@ class Observer:
             return
         words, took_us, number = shortened(command.shown(argv)), took_ns // 1000, NOT_SHOWN
         if 0 <= settings.slowlog_log_slower_than <= took_us:
-            client = self._node.pools.client_behind(session, words)
+            client = self.elsewhere.client_behind(session, words)
             number = self.slowlog.add(self._node.now_ms, took_us, words, client, settings.slowlog_max_len)
         if session.is_guest and session.whole is None:
             self.elsewhere.on_executed(session, words, took_us, number)
@@ -164,7 +144,7 @@ class Observer:
         for command, reply in zip(commands, replies(answer, at), strict=False):
             if command is not None and reply.startswith(b"-"):
                 command.failed_calls += 1
-                self._node.statistics.errors.count(reply[1:-2].decode("latin-1"))
+                self._statistics.errors.count(reply[1:-2].decode("latin-1"))
 
     def commands_processed(self) -> int:
         """Commands executed since the start or the last CONFIG RESETSTAT."""
@@ -172,7 +152,7 @@ class Observer:
 
     def errors(self) -> dict[str, int]:
         """Error replies by their first word."""
-        found = dict(self._node.statistics.errors)
+        found = dict(self._statistics.errors)
         for side in self._node.sides:
             for code, count in side.shard.executor.errors.items():
                 found[code] = found.get(code, 0) + count
@@ -180,13 +160,13 @@ class Observer:
 
     def reset_statistics(self) -> None:
         """Reset the statistics, as CONFIG RESETSTAT asks."""
-        self._node.statistics.reset()
+        self._statistics.reset()
         self.follow_slots()
         for side in self._node.sides:
             side.shard.executor.errors.clear()
             side.shard.executor.lookups.reset()
             side.shard.keyspace.reset_statistics()
-            side.evictor.reset_statistics()
+        self.was_reset.emit()
         for declared in self._node.table:
             for each in (declared, *declared.subcommands.values()):
                 each.calls = each.passed_calls = each.nanoseconds = each.rejected_calls = each.failed_calls = 0

@@ -12,70 +12,27 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Protocol
 
+from redraft.commands.command import Command
 from redraft.ids import NodeId
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.registry import Desk
+from redraft.node.clients.session import Session
 from redraft.node.stats.slowlog import SlowLog, client_of, shortened
+from redraft.node.transport.outbox import Peers
 from redraft.node.transport.slowlog_messages import NOT_SHOWN, SlowClient, SlowCommand, SlowFrom, SlowWord
-
-if TYPE_CHECKING:
-    from redraft.commands.command import Command
-    from redraft.config.settings import Settings
-    from redraft.node.clients.registry import Desk
-    from redraft.node.clients.session import Session
-    from redraft.node.dispatch.forward_request import Share
-    from redraft.node.transport.outbox import Peers
-
-
-class Guests(Protocol):
-    """Knows who has passed commands on."""
-
-    def maybe_asker(self, guest: Session) -> tuple[NodeId, int] | None: ...
-
-
-class Forwards(Protocol):
-    """Knows what this node has passed on."""
-
-    def shares_of(self, carrier: int) -> list[Share]: ...
-
-
-class Pooled(Protocol):
-    """Knows for whom commands are executed together."""
-
-    def client_behind(self, part: Session, words: list[bytes]) -> Session: ...
-
-
-class PassesOn(Protocol):
-    """A node's side of a shard."""
-
-    @property
-    def forwarding(self) -> Forwards: ...
-
-    @property
-    def guests(self) -> Guests: ...
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    desk: Desk
-    now_ms: int
-    peers: Peers
-    settings: Settings
-
-    @property
-    def pools(self) -> Pooled: ...
-
-    @property
-    def sides(self) -> Sequence[PassesOn]: ...
 
 
 class SlowElsewhere:
     """What one node says and hears of slow commands."""
 
-    def __init__(self, node: Host, slowlog: SlowLog, refresh: Callable[[], None]) -> None:
+    def __init__(
+        self, node: NodeState[ShardState], desk: Desk, peers: Peers, slowlog: SlowLog, refresh: Callable[[], None]
+    ) -> None:
         """`refresh` looks at `thresholds_ns` anew."""
         self._node = node
+        self._desk = desk
+        self._peers = peers
         self._slowlog = slowlog
         self._refresh = refresh
         self._slow_from: dict[NodeId, int] = {}
@@ -93,7 +50,7 @@ class SlowElsewhere:
     def tell(self, peers: Sequence[NodeId]) -> None:
         """Send this node's SLOWLOG threshold to some nodes."""
         for peer in peers:
-            self._node.peers.tell_slow(peer, SlowFrom(self._node.settings.slowlog_log_slower_than))
+            self._peers.tell_slow(peer, SlowFrom(self._node.settings.slowlog_log_slower_than))
 
     def on_lost(self, peer: NodeId) -> None:
         """No more comes from a node."""
@@ -102,38 +59,35 @@ class SlowElsewhere:
 
     def on_executed(self, guest: Session, words: list[bytes], took_us: int, number: int) -> None:
         """A guest's command was slow: tell its node. `number` is its entry in this node's SLOWLOG, or NOT_SHOWN."""
-        asker = self._node.sides[guest.side].guests.maybe_asker(guest)
+        asker = None if guest.closed else guest.asker
         if asker is None:
             return
         peer, session = asker
         if number != NOT_SHOWN or 0 <= self._slow_from.get(peer, -1) <= took_us:
-            self._node.peers.tell_slow(peer, SlowCommand(session, words, took_us, number))
+            self._peers.tell_slow(peer, SlowCommand(session, words, took_us, number))
 
     def on_word(self, sender: NodeId, word: SlowWord) -> None:
         """Another node has sent its threshold, a slow command, or the client of one."""
-        node = self._node
         if isinstance(word, SlowFrom):
             self._slow_from[sender] = word.slower_than_us
             self._refresh()
         elif isinstance(word, SlowClient):
             self._slowlog.name(word.number, word.address, word.name)
         else:
-            session = node.desk.clients.get(word.session) or node.desk.parts.get(word.session) or self._sharer(word)
-            session = session and node.pools.client_behind(session, word.words)
-            if 0 <= node.settings.slowlog_log_slower_than <= word.duration_us:
+            session = self._desk.clients.get(word.session) or self._desk.parts.get(word.session) or self._sharer(word)
+            session = session and self.client_behind(session, word.words)
+            if 0 <= self._node.settings.slowlog_log_slower_than <= word.duration_us:
                 self._slow_commands.append((session, word))
             if session is not None and word.number != NOT_SHOWN:
-                node.peers.tell_slow(sender, SlowClient(word.number, *client_of(session)))
+                self._peers.tell_slow(sender, SlowClient(word.number, *client_of(session)))
 
     def _sharer(self, word: SlowCommand) -> Session | None:
         """The session that sent a command in a bundle. If several sent the same command, each is returned in turn."""
         carrier = word.session
         if carrier not in self._sharers:
             sharers = self._sharers[carrier] = defaultdict(deque)
-            for side in self._node.sides:
-                for session, commands, _ in side.forwarding.shares_of(carrier):
-                    for argv in commands:
-                        sharers[tuple(shortened(argv))].append(session)
+            for session, argv in self._desk.batched_calls.get(carrier, list)():
+                sharers[tuple(shortened(argv))].append(session)
         senders = self._sharers[carrier][tuple(word.words)]
         return senders.popleft() if senders else None
 
@@ -154,3 +108,8 @@ class SlowElsewhere:
     def _enter(self, session: Session | None, word: SlowCommand) -> None:
         limit = self._node.settings.slowlog_max_len
         self._slowlog.add(self._node.now_ms, word.duration_us, word.words, session, limit)
+
+    def client_behind(self, session: Session, words: list[bytes]) -> Session:
+        """Return the client that sent a command, if `session` executes a batch for several; otherwise `session`."""
+        calls = self._desk.batched_calls.get(session.id, list)()
+        return next((sender for sender, argv in calls if shortened(argv) == words), session)

@@ -6,8 +6,8 @@ from collections import deque
 from operator import sub
 
 from redraft.common.metric import Series
+from redraft.node.node import Node
 from redraft.node.stats.command_stats import percentile_ns
-from redraft.node.status.metrics import Host
 
 INTERVAL_SECONDS = 10
 KEPT = 360
@@ -16,7 +16,7 @@ KEPT = 360
 class History:
     """Samples of one node's figures."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: Node) -> None:
         self._node = node
         self._commands, self._ticks = self._counts()
         self._samples = [

@@ -11,35 +11,17 @@ from __future__ import annotations
 
 import platform
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from itertools import islice
-from typing import TYPE_CHECKING, Protocol
 
 from redraft import __version__
 from redraft.common.metric import COUNTER, GAUGE, HISTOGRAM, Family, Metric, Samples, histogram
 from redraft.node.clients.subscriptions import NAMED, PATTERN, SHARD
+from redraft.node.node import Node
 from redraft.node.stats.command_stats import called, public
-from redraft.node.status import readiness, shard_metrics
 from redraft.node.status.readiness import why_not_ready
 from redraft.node.status.shard_metrics import FOLLOWER_LAG, SHARD_METRICS, figures_of, follower_lags
 from redraft.shard.lookups import Lookups
-
-if TYPE_CHECKING:
-    from redraft.cluster.metadata_group import ConfigGroup
-    from redraft.commands.table import CommandTable
-    from redraft.config.settings import Settings
-    from redraft.node.base.integrity import Integrity
-    from redraft.node.base.process_info import ProcessFacts
-    from redraft.node.base.slot_map import SlotMap
-    from redraft.node.clients.pubsub import Channels
-    from redraft.node.clients.registry import Desk
-    from redraft.node.peers.clock_offsets import WallClocks
-    from redraft.node.peers.members import Members
-    from redraft.node.replica.flusher import Flusher
-    from redraft.node.replica.log_retention import LogRetention
-    from redraft.node.replica.shard_clock import Clocks
-    from redraft.node.stats.counters import NodeStatistics
-    from redraft.node.stats.recorder import Observer
 
 SIDES_AT_ONCE = 25
 """Shards that are read without a pause: some hundred microseconds."""
@@ -52,64 +34,34 @@ _ONE = ()
 """The labels of a metric that has none."""
 
 
-class Side(readiness.Side, shard_metrics.Side, Protocol):
-    """A node's side of a shard."""
-
-    flusher: Flusher
-    place: int
-
-
-class Host(readiness.Host, Protocol):
-    """What this module needs from the node."""
-
-    channels: Channels
-    clocks: Clocks
-    config: ConfigGroup
-    desk: Desk
-    integrity: Integrity
-    log_retention: LogRetention
-    members: Members
-    observer: Observer
-    process: ProcessFacts
-    settings: Settings
-    slot_map: SlotMap
-    started_us: int
-    statistics: NodeStatistics
-    table: CommandTable
-    wall_clocks: WallClocks
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
-
-
-def _of(name: str, kind: str, text: str, read: Callable[[Host], float]) -> tuple[Metric, Callable[[Host], Samples]]:
+def _of(name: str, kind: str, text: str, read: Callable[[Node], float]) -> tuple[Metric, Callable[[Node], Samples]]:
     return Metric(name, kind, text), lambda node: [(_ONE, read(node))]
 
 
-def _commands(node: Host) -> Samples:
+def _commands(node: Node) -> Samples:
     return [((each.name,), calls) for each in public(node.table) if (calls := each.calls + each.passed_calls)]
 
 
-def _command_durations(node: Host) -> Samples:
+def _command_durations(node: Node) -> Samples:
     return [
         ((each.name,), histogram(each.took, COMMAND_BITS, 1e-9, each.nanoseconds / 1e9)) for each in called(node.table)
     ]
 
 
-def _lookups(node: Host) -> tuple[int, int]:
+def _lookups(node: Node) -> tuple[int, int]:
     return Lookups.hits_and_misses([side.shard.executor.lookups for side in node.sides])
 
 
-def _fsync_durations(node: Host) -> Samples:
+def _fsync_durations(node: Node) -> Samples:
     fsyncs = node.process.fsyncs
     return [(_ONE, histogram(fsyncs.by_bits, TICK_BITS, 1e-6, fsyncs.total_ns / 1e9))]
 
 
-def _last_pause_seconds(node: Host) -> float:
+def _last_pause_seconds(node: Node) -> float:
     return node.config.table.last_pause_us() / 1e6
 
 
-NODE_METRICS: tuple[tuple[Metric, Callable[[Host], Samples]], ...] = (
+NODE_METRICS: tuple[tuple[Metric, Callable[[Node], Samples]], ...] = (
     (
         Metric("redraft_build_info", GAUGE, "Always 1; the labels say what runs.", ("version", "python")),
         lambda node: [((__version__, platform.python_version()), 1)],
@@ -198,7 +150,7 @@ METRICS = (*(metric for metric, _ in NODE_METRICS), FOLLOWER_LAG, *SHARD_METRICS
 """All, in the order in which they are told."""
 
 
-def scrape(node: Host) -> Iterator[Family | None]:
+def scrape(node: Node) -> Iterator[Family | None]:
     """All metrics as they are now; None where the node's clients should have their turn."""
     for metric, read in NODE_METRICS:
         yield Family(metric, read(node))

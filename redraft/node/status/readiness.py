@@ -7,23 +7,10 @@ it cannot: it loads, stops, knows of no leader, or is far behind.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Protocol
-
 from redraft.ids import NO_NODE, group_name
-
-if TYPE_CHECKING:
-    from redraft.ids import Index, NodeId
-    from redraft.node.admission.redirect import Redirect
-    from redraft.node.base.process_info import ProcessFacts
-    from redraft.node.forwarding.read_index import Reads
-    from redraft.node.loop.shutdown import ShutdownRequest
-    from redraft.node.peers.amnesia import Memory
-    from redraft.node.peers.bootstrap import Founding
-    from redraft.node.peers.clock_offsets import WallClocks
-    from redraft.node.peers.members import Members
-    from redraft.node.replica.shard_clock import Clocks
-    from redraft.shard.shard import Shard
+from redraft.node.node import Node
+from redraft.node.shards.context import Side
+from redraft.node.status.members import member_statuses
 
 BEHIND_ENTRIES = 1000
 """A follower that lacks more is behind: under load an entry is made about every millisecond, so it is a second late."""
@@ -31,40 +18,7 @@ FREE_PERCENT = 10
 """A disk of which less is free is nearly full."""
 
 
-class Side(Protocol):
-    """A node's side of a shard."""
-
-    prepared_snapshot: Index | None
-    reads: Reads
-    redirect: Redirect
-    shard: Shard
-
-
-class Host(Protocol):
-    """What this module needs from the node."""
-
-    founding: Founding
-    loading: bool
-    memory: Memory
-    shutdown_requested: ShutdownRequest | None
-    wall_clocks: WallClocks
-
-    @property
-    def sides(self) -> Sequence[Side]: ...
-
-    @property
-    def id(self) -> NodeId: ...
-
-
-class Cluster(Host, Protocol):
-    """What this module needs from the node about the others."""
-
-    clocks: Clocks
-    members: Members
-    process: ProcessFacts
-
-
-def why_not_ready(node: Host) -> str:
+def why_not_ready(node: Node) -> str:
     """A sentence that says why clients should not come; empty if they should."""
     if node.shutdown_requested is not None:
         return "the node is about to stop"
@@ -77,10 +31,10 @@ def why_not_ready(node: Host) -> str:
     return next((f"{group_name(side.shard.group)} {why}" for side in node.sides if (why := _why_not(side))), "")
 
 
-def troubles(node: Cluster) -> list[str]:
+def troubles(node: Node) -> list[str]:
     """What an operator should look at, in sentences. (`redraft health` asks all nodes, and knows more.)"""
     found = [] if (reason := why_not_ready(node)) == "" else [reason]
-    for member in node.members.statuses():
+    for member in member_statuses(node):
         name = f"node {member.id} at {member.address}"
         if not member.reachable:
             found.append(f"{name} does not answer")

@@ -3,30 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Protocol
 
 from redraft.common.metric import COUNTER, GAUGE, Metric
-from redraft.ids import NO_NODE, NodeId
-
-if TYPE_CHECKING:
-    from redraft.node.admission.redirect import Redirect
-    from redraft.node.forwarding.read_index import Reads
-    from redraft.node.replica.eviction import Evictor
-    from redraft.node.replica.leadership import Leadership
-    from redraft.shard.shard import Shard
-
-
-class Side(Protocol):
-    """A node's side of a shard."""
-
-    evictor: Evictor
-    leadership: Leadership
-    reads: Reads
-    redirect: Redirect
-    shard: Shard
-
-    @property
-    def sending_snapshots(self) -> dict[NodeId, tuple[int, int]]: ...
+from redraft.ids import NO_NODE
+from redraft.node.shards.context import Side
 
 
 def _metric(name: str, text: str, kind: str = GAUGE) -> Metric:

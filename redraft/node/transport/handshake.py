@@ -32,19 +32,17 @@ from __future__ import annotations
 
 import hashlib
 import hmac
-from functools import lru_cache
 from typing import NamedTuple
 
 import msgspec
 
 from redraft.errors import CommandError, RedraftError
 from redraft.ids import NodeId
+from redraft.node.base.credentials import Cluster
 from redraft.node.transport.link_state import Hello
 
 VERSION = b"7"
 NONCE_BYTES = 16
-STRETCHES = 100_000
-"""Rounds of PBKDF2, so that each guess at a password takes some tens of milliseconds."""
 
 REFUSED = "ERR this node does not take that peer: "
 OUTCAST = "OUTCAST this node does not take that peer any more: "
@@ -55,26 +53,6 @@ REMOVED = "was removed from the cluster"
 
 class GreetingError(RedraftError):
     """A node could not be greeted."""
-
-
-class Cluster(NamedTuple):
-    """What a node knows of the cluster that it is of."""
-
-    id: str
-    secret: bytes
-    password: bytes = b""
-    """`requirepass`; it may change while the node runs."""
-
-    def key(self, *, introduced: bool) -> bytes:
-        """The key for proofs. Older versions, which do not introduce themselves, never use the password as the key."""
-        if self.secret or not self.password or not introduced:
-            return self.secret
-        return _stretched(self.password, self.id)
-
-
-@lru_cache(maxsize=4)
-def _stretched(password: bytes, cluster_id: str) -> bytes:
-    return hashlib.pbkdf2_hmac("sha256", password, cluster_id.encode(), STRETCHES)
 
 
 class Introduction(msgspec.Struct, frozen=True, array_like=True):

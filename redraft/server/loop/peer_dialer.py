@@ -19,7 +19,7 @@ import trio
 
 from redraft.errors import reason_of
 from redraft.ids import NodeId
-from redraft.node.peers.dialer import Call, NodeCaller, OutcastError
+from redraft.node.peers.dialer import Call, OutcastError
 from redraft.node.transport.handshake import NONCE_BYTES, GreetingError
 from redraft.resp.client import NOTHING, BadReplyError, ErrorReply, ReplyReader
 from redraft.server.net.peer_sockets import OutgoingLink
@@ -28,7 +28,6 @@ from redraft.shard.entry import pack
 
 if TYPE_CHECKING:
     from redraft.node.node import Node
-    from redraft.node.shards.context import Side
     from redraft.server.loop.reactor import Reactor
 
 log = logging.getLogger("redraft.peers")
@@ -102,11 +101,11 @@ async def keep_link(reactor: Reactor, node: Node, peer: NodeId, address: str) ->
         log.info("the connection to node %d is lost", peer)
 
 
-async def dial(node: Side, peer: NodeId, address: str, purpose: bytes, context: ssl.SSLContext | None = None) -> Stream:
+async def dial(node: Node, peer: NodeId, address: str, purpose: bytes, context: ssl.SSLContext | None = None) -> Stream:
     """Connect and greet. Raises OSError, GreetingError, OutcastError."""
     stream = await connect(address, context)
     try:
-        call = Call(NodeCaller(node), peer, purpose, os.urandom(NONCE_BYTES))
+        call = Call(node.caller, peer, purpose, os.urandom(NONCE_BYTES))
         reply = await ask_or_error(stream, *call.greeting())
         if isinstance(reply, ErrorReply):
             reply = await ask(stream, *call.on_refused(str(reply)))

@@ -323,7 +323,7 @@ class Reactor:
                     self.close(connection)
                 continue
             if data:
-                busy.receive(connection.session, data)
+                self._node.busy_input.receive(connection.session, data)
             else:
                 self.close(connection)
         self.links.send_while_busy(self._busy_responder.take_frames())
@@ -389,14 +389,14 @@ class Reactor:
         while persists := node.drive_raft(entries_first=not self._persistence.threaded):
             # Entries leave while this node's own fsync runs, and so do answers to those who have only read.
             self._send()
-            if not self._persistence.write(persists, self.wake, patient=not node.serves):
+            if not self._persistence.write(persists, self.wake, patient=not node.sides[0].serves):
                 self._persisting = True
                 return
             node.on_persisted(persists)
             before_ns, self._persisted_ns = self._persisted_ns, time.monotonic_ns()
             if self._persisted_ns - before_ns < SCHEDULE_NS and node.peers.has_links():
                 self._exchanges_until_ns = self._persisted_ns + int(EXCHANGE_SECONDS * 1e9)
-            if not node.serves:
+            if not node.sides[0].serves:
                 # The leader waits for the acknowledgement.
                 self.links.send_frames()
 
@@ -404,7 +404,7 @@ class Reactor:
 
     def _read_links(self) -> None:
         """Read what other nodes have sent: whoever was held up must not take them for silent."""
-        for session in self._node.incoming.linked_sessions():
+        for session in self._node.inbound.linked_sessions():
             connection = session.transport
             for _ in range(LINK_READS):
                 if connection is None or session.closed or not self._read_link(connection):

@@ -125,7 +125,7 @@ class Acceptor:
 
     def _clients(self) -> int:
         """The connections that `maxclients` bounds: other nodes' links are none of them."""
-        return len(self._connections) + len(self.handshakes) - len(self._node.incoming.linked_from())
+        return len(self._connections) + len(self.handshakes) - len(self._node.inbound.linked_from())
 
     def _leave_alone(self, listener: Listener, error: OSError) -> None:
         """Stop polling a listener for a moment when accepting fails, most likely for lack of descriptors. Otherwise the

@@ -167,7 +167,7 @@ class Archive:
         if told.trouble:
             self._last_words = told.trouble
             self._complain(told.trouble)
-        elif told.until_ms and self._node.state_us() // 1000 - told.until_ms > MAX_LAG_MS:
+        elif told.until_ms and self._node.sides[0].clocks.now_us() // 1000 - told.until_ms > MAX_LAG_MS:
             self._complain(f"the latest restorable time is more than {MAX_LAG_MS // 1000} s old")
         elif told.until_ms:
             if self.trouble:

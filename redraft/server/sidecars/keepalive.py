@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from redraft.node.peers.dialer import NodeCaller
 from redraft.node.transport.keepalive import WORDS, Board
 from redraft.server.net.certificates import peer_options
 from redraft.server.sidecars import keepalive_main
@@ -43,7 +42,7 @@ END_SECONDS = 1.0
 
 def orders_of(node: Node) -> Orders:
     """The orders that the process should have now."""
-    settings, caller = node.settings, NodeCaller(node)
+    settings, caller = node.settings, node.caller
     return Orders(
         caller.id, caller.cluster.id, caller.cluster.secret, caller.cluster.password, caller.incarnation,
         caller.introduction, caller.address, caller.meets_older, node.members.others(),

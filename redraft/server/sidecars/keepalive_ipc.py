@@ -8,7 +8,8 @@ import msgspec
 from msgspec import structs
 
 from redraft.ids import NodeId
-from redraft.node.transport.handshake import Cluster, Introduction
+from redraft.node.base.credentials import Cluster
+from redraft.node.transport.handshake import Introduction
 
 if TYPE_CHECKING:
     import ssl

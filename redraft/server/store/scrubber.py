@@ -98,7 +98,7 @@ class Scrubber:
             self._wake()
 
     async def _scrub_log(self) -> None:
-        if self._node.log_repair.is_under_way:
+        if self._node.is_repairing_log:
             return
         for check in self._verifier.check_log(self._store):
             if reason := await self._run_check(LOG, check):
@@ -117,7 +117,7 @@ class Scrubber:
     def _has_room(self, name: str, reason: str, size_bytes: int) -> bool:
         """Whether a second copy of a store fits on the disk. A repair that runs out of space would stop the node."""
         free, total = self._node.process.disk_size()
-        if self._node.disk_watch.is_full or (total and free < 2 * size_bytes):
+        if self._node.is_disk_full or (total and free < 2 * size_bytes):
             self._postpone(name, reason, "the disk is too full; free some space")
             return False
         return True

@@ -25,6 +25,7 @@ import trio
 
 from redraft.ids import GroupId, NodeId
 from redraft.node.shards.context import Side
+from redraft.node.transport.outbox import Peers
 from redraft.raft.progress import ProgressState
 
 MOST_AT_ONCE = 4
@@ -38,9 +39,12 @@ AGAIN_SECONDS = 0.5
 class SnapshotQueue:
     """The snapshots that one node is to send."""
 
-    def __init__(self, bring: Callable[[Side, NodeId], Awaitable[bool]], wake: Callable[[], None]) -> None:
+    def __init__(
+        self, peers: Peers, bring: Callable[[Side, NodeId], Awaitable[bool]], wake: Callable[[], None]
+    ) -> None:
         """`bring` sends a snapshot of a side's shard to a node, and returns whether it has arrived. `wake` has the node
         tick."""
+        self._peers = peers
         self._bring = bring
         self._wake = wake
         self._taken: set[tuple[GroupId, NodeId]] = set()
@@ -58,7 +62,7 @@ class SnapshotQueue:
             async with self._turn_at[peer], self._places:
                 if not _is_wanted(side, peer):
                     return
-                has_arrived = side.peers.linked(peer) and await self._bring(side, peer)
+                has_arrived = self._peers.linked(peer) and await self._bring(side, peer)
             await trio.sleep(INSTALL_SECONDS if has_arrived else AGAIN_SECONDS)
             if not has_arrived:
                 side.on_snapshot_failed(peer)

@@ -29,6 +29,7 @@ import trio
 from redraft.errors import CommandError, DamagedDataError, RedraftError, StorageError, reason_of
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.node.clients.session import Session
+from redraft.node.node import Node
 from redraft.node.shards.context import Side
 from redraft.node.transport.framing import FrameError
 from redraft.node.transport.handshake import GreetingError
@@ -65,26 +66,26 @@ class Contents(msgspec.Struct, frozen=True, array_like=True):
 # Sending.
 
 
-async def send_snapshot(node: Side, reactor: Reactor, storage: DiskShardStorage, peer: NodeId) -> bool:
+async def send_snapshot(node: Node, side: Side, reactor: Reactor, storage: DiskShardStorage, peer: NodeId) -> bool:
     """Bring a snapshot of a shard to a node and have it installed there. Returns whether it has arrived. `node` is this
     one's side of that shard; the caller removes the other node from its `needed_behind` and `sending_snapshots`."""
     directory = storage.image.path.parent / f"sending-{peer}"
     # The log after it is needed until the other node has caught up, and a flush may end while the copy is read.
-    node.flusher.needed_behind[peer] = node.shard.flushed
+    side.flusher.needed_behind[peer] = side.shard.flushed
     try:
         try:
-            contents = await trio.to_thread.run_sync(_take, storage, directory, node.shard.group)
+            contents = await trio.to_thread.run_sync(_take, storage, directory, side.shard.group)
         except DamagedDataError as error:
             # What is sent is read first, or a node that joins is sent the damage again and again.
-            node.flusher.on_image_damaged(error)
+            side.flusher.on_image_damaged(error)
             raise
         log.info("node %d is sent a snapshot of entry %d", peer, contents.meta.index)
         address, context = node.members.address(peer), reactor.peer_context()
         with trio.fail_after(GREETING_SECONDS):
-            stream = await dial(node.whole, peer, address, b"SNAPSHOT", context)
+            stream = await dial(node, peer, address, b"SNAPSHOT", context)
         async with stream:
-            await _send(stream, directory, contents, partial(node.sending_snapshots.__setitem__, peer))
-        node.on_snapshot_brought(peer, contents.meta)
+            await _send(stream, directory, contents, partial(side.sending_snapshots.__setitem__, peer))
+        side.on_snapshot_brought(peer, contents.meta)
         return True
     except (OSError, GreetingError, RedraftError, trio.TooSlowError) as error:
         reason = reason_of(error) or "it took too long"
@@ -142,7 +143,7 @@ class SnapshotReceiver:
 
     def __init__(
         self,
-        node: Side,
+        node: Node,
         places: Mapping[GroupId, Place],
         session: Session,
         peer: NodeId,
@@ -152,7 +153,8 @@ class SnapshotReceiver:
         """Whether all has come, and a thread works on it."""
         self._gave_way = False
         self._node = node
-        """The side of the snapshot's shard; the whole node until that shard is known."""
+        self._side: Side
+        """The snapshot's shard, set when its header arrives."""
         self._places = places
         self._storage: DiskShardStorage
         self._session = session
@@ -202,15 +204,15 @@ class SnapshotReceiver:
             if "/" in file.name or file.name in ("", ".", ".."):
                 raise FrameError(f"a file of the name {file.name!r}")
         place.take(self)
-        self._node, self._storage = place.side, place.storage
+        self._side, self._storage = place.side, place.storage
         self._storage.let_go()
-        self._node.prepared_snapshot = None
+        self._side.prepared_snapshot = None
         self._contents = contents
         self._in_a_thread(self._look, self._ask)
 
     def _in_a_thread(self, run: Callable[[], None], done: Callable[[], None]) -> None:
         """Have `run` done in a thread, then `done` in a tick if it went well and the connection is still there."""
-        self.is_being_read = self._node.reads_snapshot = True
+        self.is_being_read = self._side.reads_snapshot = True
         self._node.jobs.add(partial(self._run, run), partial(self._on_job_done, done))
 
     def _run(self, run: Callable[[], None]) -> None:
@@ -220,7 +222,7 @@ class SnapshotReceiver:
             self._error = reason_of(error)
 
     def _on_job_done(self, done: Callable[[], None]) -> None:
-        self.is_being_read = self._node.reads_snapshot = False
+        self.is_being_read = self._side.reads_snapshot = False
         session = self._session
         if self._error:
             text = "the snapshot that node %d has sent cannot be used: %s"
@@ -259,7 +261,7 @@ class SnapshotReceiver:
 
     def _on_prepared(self) -> None:
         assert self._contents is not None
-        self._node.prepared_snapshot = self._contents.meta.index
+        self._side.prepared_snapshot = self._contents.meta.index
         self._session.answer(OK)
 
     def is_open(self) -> bool:
@@ -281,7 +283,8 @@ class Place:
     """The place beside a shard's image. One incoming snapshot at a time uses it: the newest, since an earlier one
     comes from a former leader or by a link that broke."""
 
-    def __init__(self, side: Side, storage: DiskShardStorage) -> None:
+    def __init__(self, node: Node, side: Side, storage: DiskShardStorage) -> None:
+        self._node = node
         self.side = side
         self.storage = storage
         self._newest: SnapshotReceiver | None = None
@@ -289,15 +292,15 @@ class Place:
     def tidy(self) -> None:
         """A flush has ended, so this node follows by its log. What is left of a snapshot that broke off is of no use
         then, nor is one that was received, and not installed before its entry was applied here."""
-        node = self.side
-        prepared = node.prepared_snapshot
+        node, side = self._node, self.side
+        prepared = side.prepared_snapshot
         is_open = self._newest is not None and self._newest.is_open() and prepared is None
-        is_needed = prepared is not None and prepared > node.shard.flushed
-        if is_open or is_needed or node.shard.raft.installs or node.whole.shutdown_requested is not None:
+        is_needed = prepared is not None and prepared > side.shard.flushed
+        if is_open or is_needed or side.shard.raft.installs or node.shutdown_requested is not None:
             return
         if prepared is not None:
             self.storage.let_go()
-            node.prepared_snapshot = None
+            side.prepared_snapshot = None
         aside = self.storage.set_incoming_aside()
         if aside is not None:
             node.jobs.add(lambda: shutil.rmtree(aside, ignore_errors=True), lambda: None)

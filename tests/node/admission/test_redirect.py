@@ -285,6 +285,6 @@ def test_a_node_that_passes_commands_on_is_never_redirected(fleet: Fleet) -> Non
     """Its own clients may know nothing of that. It happens where a leader lost its lease, or slots have moved."""
     node, session, argv = fleet[3].node, fleet[3].connect().session, [b"GET", b"k"]
     command = node.table.lookup(argv)
-    assert node.resolver.maybe_moved(session, command, argv) is not None
+    assert node.sides[0].resolver.maybe_moved(session, command, argv) is not None
     session.is_guest = True
-    assert node.resolver.maybe_moved(session, command, argv) is None
+    assert node.sides[0].resolver.maybe_moved(session, command, argv) is None

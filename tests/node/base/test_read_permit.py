@@ -45,12 +45,12 @@ def tick_others(fleet: Fleet) -> list[tuple[NodeId, bytes]]:
 
 def lead_without_the_first(fleet: Fleet) -> None:
     """Node 1 sleeps; another leads, and acknowledges a write."""
-    while not any(fleet[node].node.serves for node in OTHERS):
+    while not any(fleet[node].node.sides[0].serves for node in OTHERS):
         for node in OTHERS:
             fleet[node].clock.ns += RAFT_TICK_MS * 1_000_000
             fleet[node].node.raft_tick()
         tick_others(fleet)
-    writer = fleet[next(node for node in OTHERS if fleet[node].node.serves)].connect()
+    writer = fleet[next(node for node in OTHERS if fleet[node].node.sides[0].serves)].connect()
     writer.ask("SET k new")
     for _ in range(6):
         tick_others(fleet)
@@ -110,7 +110,7 @@ def test_a_read_that_comes_late_in_a_long_tick_is_not_granted_by_the_lease_as_it
     say(fleet, client, "SET k old")
     first = fleet[1]
     first.node.begin_tick()
-    assert first.node.serves
+    assert first.node.sides[0].serves
     lead_without_the_first(fleet)
     first.node.receive(client.session, GET)
     first._persist()
@@ -124,12 +124,12 @@ def test_who_started_anew_is_not_answered_what_it_asked_in_its_earlier_life(flee
     fleet.settle()
     end_the_lease(fleet)
     leader = fleet[1].node
-    leader.leadership.follow()
-    leader.reads.on_question(NodeId(2), 1)
+    leader.sides[0].leadership.follow()
+    leader.sides[0].reads.on_question(NodeId(2), 1)
     fleet[1].tick()
-    round_ = leader.shard.raft.leader._rounds.newest  # type: ignore[union-attr]
+    round_ = leader.sides[0].shard.raft.leader._rounds.newest  # type: ignore[union-attr]
     leader.incoming.on_peer_lost(NodeId(2))
-    leader.shard.raft.step(HeartbeatReply(NodeId(3), NodeId(1), leader.shard.raft.term, round_))
+    leader.sides[0].shard.raft.step(HeartbeatReply(NodeId(3), NodeId(1), leader.sides[0].shard.raft.term, round_))
     fleet[1].frames.clear()
     fleet[1].tick()
     told = [index for to, data in fleet[1].frames if to == 2 for index in decode_frame(data).read_indexes]
@@ -147,8 +147,8 @@ def test_what_waited_for_a_read_index_has_a_turn_of_its_own(fleet: Fleet, place:
         world.clock.ns += 10_000_000
     fleet.settle()
     assert client.replies() == [None, None, 0, 0]
-    assert fleet[place].node.reads._next_number <= 2
-    assert fleet[place].node.reads._next_context <= 3
+    assert fleet[place].node.sides[0].reads._next_number <= 2
+    assert fleet[place].node.sides[0].reads._next_context <= 3
 
 
 @pytest.mark.parametrize("clients", [1, 8], ids=["alone", "in a crowd"])
@@ -158,14 +158,14 @@ def test_a_look_at_the_lease_does_not_permit_what_comes_in_after_it(
     """No time passes between the two. A crowd looks at the lease once more, when it is executed."""
     node = fleet[1].node
     sessions = [fleet[1].connect().session for _ in range(clients)]
-    earlier = node.leadership.permission()
+    earlier = node.sides[0].leadership.permission()
     assert earlier is not None
     node.input.expect(clients)
     for session in sessions[1:]:
         node.receive(session, GET)
-    monkeypatch.setattr(node.leadership, "permission", lambda: earlier)
+    monkeypatch.setattr(node.sides[0].leadership, "permission", lambda: earlier)
     with pytest.raises(OutdatedPermissionError):
-        node.crowd.execute() if node.crowd.gathered else node.receive(sessions[0], GET)
+        node.sides[0].crowd.execute() if node.sides[0].crowd.gathered else node.receive(sessions[0], GET)
     assert not any(session.out for session in sessions)
 
 
@@ -173,8 +173,8 @@ def test_a_look_at_the_lease_does_not_permit_what_another_node_passes_on_after_i
     fleet: Fleet, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The follower passes the transaction on as a whole."""
-    earlier = fleet[1].node.leadership.permission()
-    monkeypatch.setattr(fleet[1].node.leadership, "permission", lambda: earlier)
+    earlier = fleet[1].node.sides[0].leadership.permission()
+    monkeypatch.setattr(fleet[1].node.sides[0].leadership, "permission", lambda: earlier)
     with pytest.raises(OutdatedPermissionError):
         say(fleet, fleet[2].connect(), "MULTI", "GET k", "EXEC")
 
@@ -184,17 +184,17 @@ def test_a_permission_does_not_hold_for_what_a_blocked_session_has_sent_since(
 ) -> None:
     client, node = fleet[1].connect(), fleet[1].node
     say(fleet, client, "BLPOP list 0")
-    earlier = node.leadership.permission()
+    earlier = node.sides[0].leadership.permission()
     say(fleet, client, "GET k")
     node.desk.release(client.session)
-    monkeypatch.setattr(node.leadership, "permission", lambda: earlier)
+    monkeypatch.setattr(node.sides[0].leadership, "permission", lambda: earlier)
     with pytest.raises(OutdatedPermissionError):
         node.desk.resume(client.session)
 
 
 def test_a_read_index_does_not_permit_a_read_that_came_in_after_it_was_asked_for(fleet: Fleet) -> None:
     """The late read is smuggled into the round that is under way."""
-    reads = fleet[2].node.reads
+    reads = fleet[2].node.sides[0].reads
     for client in (fleet[2].connect(), fleet[2].connect()):
         client.ask("GET k")
         fleet[2].tick()

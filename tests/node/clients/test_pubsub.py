@@ -168,13 +168,13 @@ def test_a_message_reaches_those_who_listen_at_all_nodes(fleet: Fleet) -> None:
 def test_publishing_needs_no_leader_and_leaves_nothing_in_the_log(fleet: Fleet) -> None:
     listener, publisher = fleet[2].connect(), fleet[3].connect()
     say(fleet, listener, "SUBSCRIBE x")
-    last = fleet[2].node.shard.raft.commit_index
+    last = fleet[2].node.sides[0].shard.raft.commit_index
     assert say(fleet, publisher, "PUBLISH x 1") == [0]
     assert listener.replies() == [message("x", "1")]
     fleet.kill(1)
     assert say(fleet, publisher, "PUBLISH x 2") == [0]
     assert listener.replies() == [message("x", "2")]
-    assert fleet[2].node.shard.raft.commit_index == last
+    assert fleet[2].node.sides[0].shard.raft.commit_index == last
 
 
 def test_a_transaction_that_the_leader_executes_publishes_where_its_client_is(fleet: Fleet) -> None:

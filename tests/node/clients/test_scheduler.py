@@ -111,14 +111,14 @@ def test_writes_that_walk_through_large_values_have_a_tick_each(world: World, cl
 def test_a_follower_passes_them_on_one_by_one_also_to_the_next_leader(fleet: Fleet, ticks: int) -> None:
     client, leader = fleet[3].connect(), fleet[1].node
     say(fleet, client, "SADD s " + " ".join(map(str, range(1100))))
-    before = leader.shard.applied.index
+    before = leader.sides[0].shard.applied.index
     client.ask(*["INCR n", "SUNIONSTORE d s"] * 4)
     for _ in range(ticks):
         fleet.tick_all()
-    leader.leadership.hand_over(leader.shard.raft, fleet[2].id)
+    leader.sides[0].leadership.hand_over(leader.sides[0].shard.raft, fleet[2].id)
     fleet.pass_time(1000)
     assert client.replies()[::2] == [1, 2, 3, 4]
-    assert leader.shard.applied.index > before + 4
+    assert leader.sides[0].shard.applied.index > before + 4
 
 
 def test_a_read_that_was_quick_so_far_is_timed_by_itself(world: World, client: Client) -> None:

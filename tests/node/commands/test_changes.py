@@ -22,7 +22,7 @@ def argvs(reply: object) -> list[list[list[bytes]]]:
 
 
 def test_changes_are_the_same_at_every_node(fleet: Fleet) -> None:
-    first = fleet[1].node.shard.raft.commit_index + 1
+    first = fleet[1].node.sides[0].shard.raft.commit_index + 1
     client = fleet[1].connect()
     assert say(fleet, client, "SET a 1") == [b"OK"]
     assert say(fleet, client, "SELECT 3", "SET b 2") == [b"OK", b"OK"]
@@ -36,7 +36,7 @@ def test_changes_are_the_same_at_every_node(fleet: Fleet) -> None:
 
 def test_who_copies_a_log_learns_what_it_has_before_the_next_entries(fleet: Fleet) -> None:
     """By that it sees whether what it has copied is still there."""
-    client, raft = fleet[1].connect(), fleet[1].node.shard.raft
+    client, raft = fleet[1].connect(), fleet[1].node.sides[0].shard.raft
     assert say(fleet, client, "SET a 1") == [b"OK"]
     last = raft.commit_index
     for first, before in ((1, [0, 0]), (last, [last - 1, raft.term]), (last + 1, [last, raft.term])):
@@ -62,7 +62,7 @@ def test_who_waits_is_told_of_the_next_change(fleet: Fleet) -> None:
 def test_what_is_gone_and_what_is_wrong_is_said(fleet: Fleet) -> None:
     client = fleet[1].connect()
     assert say(fleet, client, "SET a 1", "SET b 1") == [b"OK"] * 2
-    fleet[1].log.compact(fleet[1].node.shard.raft.commit_index)
+    fleet[1].log.compact(fleet[1].node.sides[0].shard.raft.commit_index)
     for line, text in {
         "REDRAFT CHANGES 1 FROM 1": "GONE entry 1 was let go",
         "REDRAFT CHANGES 2 FROM 1": "the shards are 1 to 1",

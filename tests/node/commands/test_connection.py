@@ -165,7 +165,7 @@ def test_reset_makes_a_connection_as_good_as_new(world: World, client: Client) -
     for field in ("db=0", "multi=-1", "watch=0", "resp=2", "flags=N"):
         assert f" {field} " in line
     assert client("EXEC") == ReplyError("ERR EXEC without MULTI")
-    assert world.node.watches.watchers == {}
+    assert world.node.sides[0].watches.watchers == {}
 
 
 def test_reset_ends_client_reply_off(client: Client) -> None:

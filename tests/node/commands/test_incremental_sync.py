@@ -65,7 +65,7 @@ def nothing_is_lost_when_it_comes_back(fleet: Fleet, world: World) -> None:
     fleet.kill(1)
     take_place(fleet, world)
     fleet.pass_time(5000)
-    assert not any(fleet[node].node.shard.raft.leader for node in (2, 3))
+    assert not any(fleet[node].node.sides[0].shard.raft.leader for node in (2, 3))
     fleet.start(1)
     fleet.pass_time(5000)
     read_all(fleet, "b", 5)
@@ -107,7 +107,7 @@ def test_a_copy_votes_for_nobody_while_the_original_may_have_a_lease() -> None:
     fleet.pass_time(3000)
     fleet.heal()
     fleet.pass_time(100)
-    raft = fleet[3].node.shard.raft
+    raft = fleet[3].node.sides[0].shard.raft
     assert raft.has_recollected
     assert raft.leader_id == NO_NODE
     raft.step(Vote(NodeId(2), NodeId(3), Term(raft.term + 1), Index(1000), raft.term, pre=False))
@@ -137,7 +137,7 @@ def test_an_original_that_was_started_again_does_not_wipe_out_what_is_known_of_i
     fleet.heal()
     fleet.pass_time(5000)
     for node in (2, 3):
-        if fleet[node].node.serves:
+        if fleet[node].node.sides[0].serves:
             assert say(fleet, fleet[node].connect(), "GET b0") == [b"0"]
     fleet.start(1)
     fleet.pass_time(5000)

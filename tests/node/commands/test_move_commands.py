@@ -83,7 +83,7 @@ def test_the_gap_is_the_keys_that_have_changed_since_they_were_copied(fleet: Fle
     begin_move(fleet)
     while not fleet[2].node.moving.progress[1].keys:
         fleet.tick_all()
-    with deaf(fleet[1].node.shard.raft):  # the other shard commits nothing
+    with deaf(fleet[1].node.sides[0].shard.raft):  # the other shard commits nothing
         ask(fleet, "MSET {k}1 v {k}2 v {k}3 v", node=2)
         (move,) = ask(fleet, "REDRAFT MOVES")
     assert fields(move)["gap"] == 3

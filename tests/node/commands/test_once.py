@@ -117,7 +117,7 @@ def test_a_name_is_forgotten_when_its_window_is_over() -> None:
     assert client("REDRAFT ONCE a INCR n") == 2
     world.advance(61_000)
     world.settle()
-    assert len(world.node.shard.keyspace.receipts) == 0
+    assert len(world.node.sides[0].shard.keyspace.receipts) == 0
 
 
 def test_no_more_names_are_remembered_than_the_limit_says() -> None:
@@ -146,9 +146,9 @@ def test_names_take_memory_and_need_room() -> None:
     client("CONFIG SET maxmemory 1")
     client("SET k v")
     assert str(client("REDRAFT ONCE a SET k w")) == "OOM command not allowed when used memory > 'maxmemory'."
-    before = world.node.shard.keyspace.memory_bytes()
+    before = world.node.sides[0].shard.keyspace.memory_bytes()
     assert client("REDRAFT ONCE a DEL none") == 0
-    assert world.node.shard.keyspace.memory_bytes() > before
+    assert world.node.sides[0].shard.keyspace.memory_bytes() > before
 
 
 def test_names_outlive_what_empties_databases(client: Client) -> None:
@@ -207,7 +207,7 @@ def test_a_receipt_is_in_the_slot_of_the_write(world: World, client: Client) -> 
     client("REDRAFT ONCE a MSET {x}1 v {x}2 v")
     client("REDRAFT ONCE a SET a}b v")
     client("REDRAFT ONCE a FLUSHDB")
-    kept = world.node.shard.keyspace.receipts
+    kept = world.node.sides[0].shard.keyspace.receipts
     slots = [key_slot(key) for key in (b"x", b"a}b", b"a")]
     assert [kept.keys_in_slot(slot) for slot in slots] == [[idempotency.place(slot, b"a")] for slot in slots]
 

@@ -92,7 +92,7 @@ def test_the_next_leader_knows_of_writes_that_another_has_answered(fleet: Fleet)
     fleet[3].hold = True
     assert say(fleet, client, "SET k v") == [b"OK"]
     fleet.kill(3)
-    fleet[2].node.shard.raft.campaign()
+    fleet[2].node.sides[0].shard.raft.campaign()
     fleet.pass_time(1500)
     assert fleet.leader() in (1, 2)
     assert say(fleet, client, "WAIT 2 0") == [], "node 3 is not there, and lacks it"
@@ -134,9 +134,9 @@ def test_a_wait_whose_time_is_over_as_its_node_is_taken_out_of_the_group_is_told
     """It has applied that it is taken out, and looks at who leads when its disk is done."""
     client, writer = fleet[1].connect(), fleet[1].connect()
     assert say(fleet, client, "SET k v", "WAIT 9 50") == [b"OK"]
-    raft = fleet[1].node.shard.raft
+    raft = fleet[1].node.sides[0].shard.raft
     raft.change_members(ConfChange((MemberChange(ChangeKind.REMOVE, fleet[1].id),)))
-    fleet[1].node.stir()
+    fleet[1].node.sides[0].stir()
     for is_last in (False, False, True):
         fleet[1].hold = is_last
         writer.ask("SET k " + "v" * FULL_BYTES)

@@ -13,8 +13,10 @@ def resolve(fleet: Fleet, node: int, command: str, *before: str) -> Resolved:
     client = fleet[node].connect()
     say(fleet, client, *before)
     there = fleet[node].node
-    return there.resolver.resolve(
-        client.session, [word.encode() for word in command.split()], may_serve=there.leadership.permission() is not None
+    return there.sides[0].resolver.resolve(
+        client.session,
+        [word.encode() for word in command.split()],
+        may_serve=there.sides[0].leadership.permission() is not None,
     )
 
 
@@ -64,4 +66,4 @@ def test_clients_that_look_for_the_leader_themselves_are_told_where_it_is() -> N
 def test_nothing_becomes_of_what_stands_behind_the_end_of_a_session(fleet: Fleet) -> None:
     client = fleet[1].connect()
     client.session.close_when_answered()
-    assert fleet[1].node.resolver.resolve(client.session, [b"PING"], may_serve=False).where is Where.IGNORED
+    assert fleet[1].node.sides[0].resolver.resolve(client.session, [b"PING"], may_serve=False).where is Where.IGNORED

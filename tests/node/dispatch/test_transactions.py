@@ -43,7 +43,7 @@ def test_an_empty_transaction_answers_an_empty_array(client: Client) -> None:
 
 def test_a_transaction_is_one_log_entry_that_others_see_whole(world: World, client: Client, other: Client) -> None:
     client("SET a 0")
-    before = world.node.shard.raft.last_index
+    before = world.node.sides[0].shard.raft.last_index
     world.hold = True
     client.ask("MULTI", "SET a 1", "SET b 1", "EXEC")
     world.settle()
@@ -52,7 +52,7 @@ def test_a_transaction_is_one_log_entry_that_others_see_whole(world: World, clie
     world.release()
     assert client.replies() == [[b"OK", b"OK"]]
     assert other("MGET a b") == [b"1", b"1"]
-    assert world.node.shard.raft.last_index == before + 1
+    assert world.node.sides[0].shard.raft.last_index == before + 1
 
 
 def test_a_transaction_survives_a_restart_whole(world: World, client: Client) -> None:
@@ -125,9 +125,9 @@ def test_reset_and_quit_leave_a_transaction(world: World, client: Client, other:
 
 def test_a_read_only_transaction_writes_nothing_to_the_log(world: World, client: Client) -> None:
     client("SET key 1")
-    before = world.node.shard.raft.last_index
+    before = world.node.sides[0].shard.raft.last_index
     assert execute(client, "GET key", "PING") == [b"1", b"PONG"]
-    assert world.node.shard.raft.last_index == before
+    assert world.node.sides[0].shard.raft.last_index == before
 
 
 def test_out_of_memory_refuses_what_would_grow_and_queues_nothing(world: World, client: Client) -> None:
@@ -236,7 +236,7 @@ def test_a_key_that_was_over_when_it_came_with_another_database_has_not_changed(
     if removes:
         other("DEBUG SET-ACTIVE-EXPIRE 1")
         world.advance(60)
-        assert world.node.shard.keyspace.statistics()["keys"] == 0
+        assert world.node.sides[0].shard.keyspace.statistics()["keys"] == 0
     assert execute(client, "PING") == [b"PONG"]
 
 
@@ -313,7 +313,7 @@ def test_what_the_log_says_of_other_keys_while_a_watch_begins_does_not_spoil_it(
     else:
         world.advance(60)
     world.settle()
-    assert world.node.shard.unapplied()[0].items, cause
+    assert world.node.sides[0].shard.unapplied()[0].items, cause
     client.ask("WATCH key", "MULTI", "SET key 1", "EXEC")
     world.settle()
     world.release()
@@ -354,7 +354,7 @@ def test_a_watched_key_that_expires_before_the_transaction_is_logged_has_changed
     other.ask(*others, "SELECT 1", "SET b 2")
     client.ask("SET c 1", "MULTI", command, "EXEC")
     world.tick()
-    assert world.node.shard.unapplied()[-1].items
+    assert world.node.sides[0].shard.unapplied()[-1].items
     world.advance(60)
     world.release()
     assert client.replies() == [b"OK", b"OK", b"QUEUED", None]
@@ -374,7 +374,7 @@ def test_a_key_that_was_over_when_the_watch_began_has_not_changed_when_it_is_rem
     client("WATCH key")
     other("DEBUG SET-ACTIVE-EXPIRE 1")
     world.advance(60)
-    assert world.node.shard.keyspace.statistics()["keys"] == 0
+    assert world.node.sides[0].shard.keyspace.statistics()["keys"] == 0
     assert execute(client, "PING") == [b"PONG"]
 
 
@@ -420,8 +420,8 @@ def test_a_watcher_that_leaves_is_forgotten(world: World, client: Client, other:
     other("WATCH a")
     client.hang_up()
     other("UNWATCH")
-    assert world.node.watches.watchers == {}
-    assert not world.node.shard.keyspace.observers, "a node without watchers pays nothing"
+    assert world.node.sides[0].watches.watchers == {}
+    assert not world.node.sides[0].shard.keyspace.observers, "a node without watchers pays nothing"
 
 
 def test_a_watched_list_has_changed_when_an_element_is_moved_there_for_who_waits_for_one(

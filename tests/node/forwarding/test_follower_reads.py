@@ -228,10 +228,10 @@ def test_the_lag_is_told(fleet: Fleet) -> None:
     assert lag(fleet, reader)[0] >= 4
     fleet[FOLLOWER].release()
     fleet.settle()
-    raft = fleet[FOLLOWER].node.shard.raft
+    raft = fleet[FOLLOWER].node.sides[0].shard.raft
     assert lag(fleet, reader)[0] == 0
     beat = Heartbeat(raft.leader_id, raft.id, raft.term, Index(0), 0, Index(raft.commit_index + 1000))
-    fleet[FOLLOWER].node.reads.on_raft_message(beat)
+    fleet[FOLLOWER].node.sides[0].reads.on_raft_message(beat)
     assert lag(fleet, reader)[0] == 1000
     fleet.cut(FOLLOWER)
     fleet.pass_time(300)

@@ -230,7 +230,7 @@ def test_a_transaction_acts_on_its_own_session_and_node_and_on_the_databases_tha
     session = client.session
     assert (session.name, session.database, session.protocol, session.reads_stale) == (b"me", 0, 3, True)
     assert [world.node.settings.slowlog_max_len for world in fleet.worlds.values()] == [128, 7, 128]
-    keyspace = fleet[1].node.shard.keyspace
+    keyspace = fleet[1].node.sides[0].shard.keyspace
     assert [keyspace.database(number).peek(b"k") for number in range(3)] == [b"0", bytearray(b"1x"), None]
 
 
@@ -249,7 +249,7 @@ def test_a_transaction_that_was_held_back_is_executed_whole_by_the_node_that_com
     fleet.kill(1)
     assert say(fleet, client, "MULTI", "SELECT 1", "INCR n", "CLIENT SETNAME me", "EXEC") == [b"OK", *[b"QUEUED"] * 3]
     fleet[2].node.config.raft.campaign()
-    fleet[2].node.shard.raft.campaign()
+    fleet[2].node.sides[0].shard.raft.campaign()
     fleet.pass_time(3000)
     assert client.replies() == [[b"OK", 1, b"OK"]]
     assert say(fleet, client, "GET n", "CLIENT GETNAME") == [b"1", b"me"]
@@ -259,9 +259,9 @@ def test_an_answer_of_another_length_cuts_the_link(fleet: Fleet) -> None:
     client = fleet[2].connect()
     client.ask("MULTI", "INCR n", "CLIENT SETNAME me", "EXEC")
     fleet[2].tick()
-    passed = next(iter(fleet[2].node.forwarding._requests.values()))
+    passed = next(iter(fleet[2].node.sides[0].forwarding._requests.values()))
     with pytest.raises(FrameError):
-        fleet[2].node.forwarding.on_answer(NodeId(1), Answer(client.id, passed.number, b"*2\r\n:1\r\n:2\r\n"))
+        fleet[2].node.sides[0].forwarding.on_answer(NodeId(1), Answer(client.id, passed.number, b"*2\r\n:1\r\n:2\r\n"))
 
 
 def test_what_an_older_version_passes_on_for_its_session_does_nothing_to_the_leader(fleet: Fleet) -> None:
@@ -275,7 +275,7 @@ def test_what_an_older_version_passes_on_for_its_session_does_nothing_to_the_lea
         commands = b"".join(pack(tuple(each.encode().split())) for each in ("INCR n", line))
         ask(Request(9, number, 0, 2, commands, transaction=True))
         assert node.desk.clients == {}
-        (guest,) = node.guests._guests.values()
+        (guest,) = node.sides[0].guests._guests.values()
         assert b"".join(guest.out).startswith(b"-EXECABORT Transaction discarded because of: '"), line
         fleet.settle()
     commands = b"".join(pack(tuple(each.encode().split())) for each in ("INCR n", "CLIENT REPLY OFF", "SELECT 3"))
@@ -465,12 +465,12 @@ def test_a_watch_ends_also_where_its_leader_is_lost_in_the_tick_that_answers_it(
             leader.incoming.receive_frame(sender, decode_frame(data))
     fleet.frames.clear()
     for node in (1, 3):  # the client's node hears of the other leader before it hears the answer
-        raft = fleet[node].node.shard.raft
+        raft = fleet[node].node.sides[0].shard.raft
         heard = Append(NodeId(2), NodeId(node), Term(raft.term + 1), raft.last_index, raft.term, [], Index(0), 1)
         raft.step(heard)
     fleet.pass_time(5000)
     if fleet.leader() != 1:
-        fleet[fleet.leader()].node.shard.raft.transfer_leader(NodeId(1))
+        fleet[fleet.leader()].node.sides[0].shard.raft.transfer_leader(NodeId(1))
         fleet.pass_time(500)
     assert fleet.leader() == 1
     assert client.replies()[0] == b"OK"
@@ -482,9 +482,9 @@ def test_a_transaction_that_watches_nothing_is_not_refused_for_what_one_before_i
     """That one was refused, since its slot was about to go to another shard."""
     client, other = fleet[2].connect(), fleet[1].connect()
     say(fleet, client, "WATCH k", "MULTI", "SET k 1")
-    fleet[1].node.shard.closed = frozenset({key_slot(b"k")})
+    fleet[1].node.sides[0].shard.closed = frozenset({key_slot(b"k")})
     assert say(fleet, client, "EXEC") == [None]
-    fleet[1].node.shard.closed = frozenset()
+    fleet[1].node.sides[0].shard.closed = frozenset()
     say(fleet, other, "SET k 2")
     assert say(fleet, client, "MULTI", "SET a 1", "EXEC") == [b"OK", b"QUEUED", [b"OK"]]
 
@@ -494,7 +494,7 @@ def test_a_watch_ends_at_a_leader_that_the_follower_had_lost_for_a_moment(fleet:
     client = fleet[2].connect()
     client.ask("WATCH k", "SET k 1")
     fleet.tick_all()
-    fleet[2].node.forwarding.on_leader_lost(fleet[1].id)
+    fleet[2].node.sides[0].forwarding.on_leader_lost(fleet[1].id)
     fleet.settle()
     assert client.replies() == [b"OK", b"OK"]
     assert say(fleet, client, "MULTI", "INCR n", "EXEC")[-1] is None

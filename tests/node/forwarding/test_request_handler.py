@@ -20,8 +20,8 @@ def test_a_request_that_was_given_up_answers_nobody() -> None:
     fleet = Fleet()
     fleet.elect()
     leader = fleet[1]
-    leader.node.guests.on_request(SECOND, Request(5, 1, 0, 2, pack((b"INCR", b"n"))))
-    leader.node.guests.on_request(SECOND, Request(5, 2, 0, 2, pack((b"ECHO", b"next"))))
+    leader.node.sides[0].guests.on_request(SECOND, Request(5, 1, 0, 2, pack((b"INCR", b"n"))))
+    leader.node.sides[0].guests.on_request(SECOND, Request(5, 2, 0, 2, pack((b"ECHO", b"next"))))
     answers = []
     for _ in range(5):
         fleet.tick_all()
@@ -40,7 +40,7 @@ def test_a_leader_whose_links_are_all_lost_goes_on_when_a_guest_is_answered() ->
     fleet = Fleet()
     fleet.elect()
     leader = fleet[1]
-    leader.node.guests.on_request(SECOND, Request(5, 1, 0, 2, pack((b"INCR", b"n"))))
+    leader.node.sides[0].guests.on_request(SECOND, Request(5, 1, 0, 2, pack((b"INCR", b"n"))))
     fleet.tick_all()
     fleet.tick_all()  # the others have acknowledged the entry
     for other in (SECOND, NodeId(3)):
@@ -68,7 +68,7 @@ def test_replies_that_are_too_large_for_a_frame_are_errors_one_for_each_command(
 def test_a_node_lets_in_what_another_has_let_in() -> None:
     fleet = Fleet(proto_max_bulk_len="1mb")
     fleet.elect()
-    parser = fleet[1].node.guests._guest(SECOND, 1).parser
+    parser = fleet[1].node.sides[0].guests._guest(SECOND, 1).parser
     assert parser.feed(b"*2\r\n$3\r\nGET\r\n$%d\r\n" % (600 << 20)) == []
     assert parser.error is None
 
@@ -106,9 +106,9 @@ def paused_fleet(mode: str) -> Fleet:
 )
 def test_the_leaders_pause_holds_the_writes_that_other_nodes_forward(mode: str, lines: list[str], last: object) -> None:
     fleet = paused_fleet(mode)
-    client, applied = fleet[2].connect(), fleet[1].node.shard.applied.index
+    client, applied = fleet[2].connect(), fleet[1].node.sides[0].shard.applied.index
     assert len(say(fleet, client, *lines)) == len(lines) - 1
-    assert fleet[1].node.shard.applied.index == applied
+    assert fleet[1].node.sides[0].shard.applied.index == applied
     say(fleet, fleet[1].connect(), "CLIENT UNPAUSE")
     assert client.replies() == [last]
 
@@ -137,7 +137,7 @@ def test_paused_writes_go_to_the_next_leader(lines: list[str], replies: list[obj
     client, leader = fleet[2].connect(), fleet[1].node
     early = say(fleet, client, *lines)
     assert len(early) < len(lines)
-    leader.leadership.hand_over(leader.shard.raft, NodeId(3))
+    leader.sides[0].leadership.hand_over(leader.sides[0].shard.raft, NodeId(3))
     fleet.pass_time(2 * RAFT_TICK_MS)
     assert early + client.replies() == replies
     leader.pause.end()

@@ -29,7 +29,7 @@ def gather(fleet: Fleet, *sent: tuple[Client, tuple[str, ...]]) -> Client:
 
 def lose(fleet: Fleet) -> None:
     """The first node is held up until another one leads, and hears of it."""
-    while not (fleet[2].node.serves or fleet[3].node.serves):
+    while not (fleet[2].node.sides[0].serves or fleet[3].node.sides[0].serves):
         fleet.pass_time(RAFT_TICK_MS, paused=(1,))
     fleet[1].release()
     fleet.pass_time(500)
@@ -84,8 +84,8 @@ def test_a_write_that_only_the_last_leader_has_logged_is_done_by_the_next_one(fl
     fleet.cut(1)
     client.ask("INCR n", "INCR n")
     fleet.tick_all()
-    assert fleet[1].node.shard.has_in_flight()
-    while not (fleet[2].node.serves or fleet[3].node.serves):
+    assert fleet[1].node.sides[0].shard.has_in_flight()
+    while not (fleet[2].node.sides[0].serves or fleet[3].node.sides[0].serves):
         fleet.pass_time(RAFT_TICK_MS, paused=(1,))
     fleet.heal()
     fleet.pass_time(500)
@@ -98,7 +98,7 @@ def test_where_nobody_tells_in_time_the_outcome_is_not_known(fleet: Fleet, comma
     client = fleet[1].connect()
     fleet.cut(1)
     client.ask(command)
-    while fleet[1].node.shard.raft.leader is not None:
+    while fleet[1].node.sides[0].shard.raft.leader is not None:
         fleet.pass_time(RAFT_TICK_MS)
     assert client.replies() == []
     fleet.pass_time(FOLLOW_MS + RAFT_TICK_MS)
@@ -119,7 +119,7 @@ def test_where_nobody_leads_in_time_it_is_refused(fleet: Fleet) -> None:
     gather(fleet, (client, ("INCR n",)))
     fleet.cut(1)
     fleet.pass_time(HOLD_MS)
-    assert fleet[1].node.shard.raft.leader is None
+    assert fleet[1].node.sides[0].shard.raft.leader is None
     assert client.replies() == []
     fleet.pass_time(HOLD_MS)
     assert client.replies() == [ReplyError(NO_LEADER)]

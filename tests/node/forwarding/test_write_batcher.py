@@ -83,7 +83,7 @@ def test_what_a_leader_refuses_is_executed_by_the_next(fleet: Fleet, clients: li
     for client in clients:
         client.ask("INCR n")
     fleet.tick_all()
-    fleet[1].node.leadership.hand_over(fleet[1].node.shard.raft, fleet[3].id)
+    fleet[1].node.sides[0].leadership.hand_over(fleet[1].node.sides[0].shard.raft, fleet[3].id)
     fleet.pass_time(2000)
     assert sorted(reply for client in clients for reply in client.replies()) == list(range(1, MANY + 1))
 
@@ -121,9 +121,9 @@ def test_an_answer_that_is_none_cuts_the_link_and_its_clients_are_told(
     for client in clients:
         client.ask("SET k v")
     fleet[2].tick()
-    [sent] = fleet[2].node.forwarding._requests.values()
+    [sent] = fleet[2].node.sides[0].forwarding._requests.values()
     with pytest.raises(FrameError):
-        fleet[2].node.forwarding.on_answer(sent.to, Answer(sent.session.id, sent.number, answer))
+        fleet[2].node.sides[0].forwarding.on_answer(sent.to, Answer(sent.session.id, sent.number, answer))
     fleet[2].node.on_link_lost(sent.to)
     fleet[2].tick()
     assert [str(*client.replies()) for client in clients] == [UNKNOWN_OUTCOME] * MANY

@@ -104,10 +104,10 @@ def test_an_idle_node_whose_disk_fills_up_lets_go_of_the_log_that_it_keeps_for_o
     world.node.process = disk = Disk()
     client = world.connect()
     assert client("SET a 1") == b"OK"
-    world.node.flusher.request()
+    world.node.sides[0].flusher.request()
     world.finish()
-    raft = world.node.shard.raft
-    assert world.node.shard.logged_bytes_since_flush == 0
+    raft = world.node.sides[0].shard.raft
+    assert world.node.sides[0].shard.logged_bytes_since_flush == 0
     assert raft.first_index < raft.last_index
     disk.is_full = True
     world.node.raft_tick()
@@ -126,7 +126,7 @@ def test_a_node_does_not_flush_when_there_may_be_no_room_for_that() -> None:
         world.node.raft_tick()
         world.finish()
         assert refused([client("SET a 1")]) == [True]
-        assert world.node.flusher.flushes == expected
+        assert world.node.sides[0].flusher.flushes == expected
         disk.left_bytes += 30 << 20
 
 

@@ -17,7 +17,6 @@ from redraft.ids import FIRST_SHARD_GROUP, GroupId, NodeId
 from redraft.node.base.process_info import NoProcess
 from redraft.node.base.round_robin import AT_A_TIME, Rota
 from redraft.node.loop.quiescence import IDLE_TICKS, LEAST_IDLE_TICKS, TURN_TICKS
-from redraft.node.peers.inbound import PulseLink
 from redraft.node.transport.clock_messages import ClockWord, StateWord
 from redraft.node.transport.framing import framed
 from redraft.node.transport.keepalive import Belief, Pulse, encode_pulse
@@ -25,6 +24,7 @@ from redraft.node.transport.outbox import Frame
 from redraft.shard.shard import UNKNOWN_OUTCOME
 from redraft.slots import in_ranges
 from support.fleet import RAFT_TICK_MS, Fleet, say
+from support.links import keepalive_link
 from support.shards import SplitWorld, fleet_of_two_shards, know_each_other
 
 FEW, MANY = 2 * AT_A_TIME, 6 * AT_A_TIME
@@ -266,7 +266,7 @@ def test_of_pulses_that_are_read_at_once_only_the_newest_beliefs_are_gone_throug
     raft = node.sides[1].shard.raft
     pulses = [Pulse(1, 200, False, [Belief(GroupId(2), term, NodeId(2))]) for term in (7, 8, 9)]
     with mock.patch.object(raft, "hear_pulse") as heard:
-        PulseLink(node, NodeId(2)).receive(b"".join(framed(encode_pulse(each)) for each in pulses))
+        keepalive_link(node, NodeId(2)).receive(b"".join(framed(encode_pulse(each)) for each in pulses))
     heard.assert_called_once_with(2, 9, 2)
 
 

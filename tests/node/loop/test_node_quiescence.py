@@ -39,10 +39,10 @@ def config_leaders(fleet: Fleet) -> list[int]:
 
 
 def test_nodes_take_two_ticks_a_second_and_keep_their_leader(fleet: Fleet) -> None:
-    term = fleet[1].node.shard.raft.term
+    term = fleet[1].node.sides[0].shard.raft.term
     assert max(live(fleet, 60 * SECOND).values()) <= 125
     assert all_rest(fleet)
-    assert [world.node.shard.raft.term for world in fleet.worlds.values()] == [term] * 3
+    assert [world.node.sides[0].shard.raft.term for world in fleet.worlds.values()] == [term] * 3
 
 
 @pytest.mark.parametrize("node", [1, 2])
@@ -59,13 +59,13 @@ def test_a_shard_that_is_only_read_keeps_its_lease(fleet: Fleet) -> None:
     for _ in range(2 * ALL_REST // SECOND):
         assert say(fleet, client, "GET a") == [None]
         live(fleet, SECOND)
-        assert leader.shard.raft.has_lease(leader.monotonic_ms())
+        assert leader.sides[0].shard.raft.has_lease(leader.monotonic_ms())
 
 
 def test_operators_are_told_that_all_is_well(fleet: Fleet) -> None:
     live(fleet, 60 * SECOND)
     assert all_rest(fleet)
-    assert 0 <= fleet[2].node.reads.lag_ms() <= SECOND
+    assert 0 <= fleet[2].node.sides[0].reads.lag_ms() <= SECOND
     (status,) = say(fleet, fleet[1].connect(), "REDRAFT STATUS")
     assert isinstance(status, list)
     assert status[status.index(b"serves") + 1] == 1
@@ -76,7 +76,7 @@ def test_a_key_is_removed_when_its_time_is_over(fleet: Fleet) -> None:
     fleet.pass_time(59 * SECOND)
     assert all_rest(fleet)
     fleet.pass_time(2 * SECOND)
-    assert [world.node.shard.keyspace.database(0).size for world in fleet.worlds.values()] == [0] * 3
+    assert [world.node.sides[0].shard.keyspace.database(0).size for world in fleet.worlds.values()] == [0] * 3
 
 
 @pytest.mark.parametrize("phase_ms", range(0, 500, 100))
@@ -103,7 +103,7 @@ def test_a_leader_that_is_killed_is_replaced_within_two_election_timeouts(fleet:
 def test_a_leader_that_is_cut_off_reads_nothing_and_gives_up(fleet: Fleet) -> None:
     fleet.cuts |= {pair for other in (NodeId(2), NodeId(3)) for pair in ((NodeId(1), other), (other, NodeId(1)))}
     live(fleet, 3 * SECOND)
-    assert fleet[1].node.shard.raft.leader is None
+    assert fleet[1].node.sides[0].shard.raft.leader is None
     assert config_leaders(fleet) in ([2], [3])
     assert say(fleet, fleet[2].connect(), "SET a 1") == [b"OK"]
     assert say(fleet, fleet[1].connect(), "GET a") != [None]
@@ -128,7 +128,7 @@ def test_a_follower_whose_disk_keeps_it_from_resting_misses_a_silent_leader(
         for node in followers:
             slow.setattr(node.resting, "_begin", lambda _: None)
         fleet.pass_time(ALL_REST)
-        assert all(node.shard.raft.rests and not node.rests for node in followers)
+        assert all(node.sides[0].shard.raft.rests and not node.sides[0].rests for node in followers)
         fleet.down.add(NodeId(1))
         fleet.pass_time(SECOND + RAFT_TICK_MS)
     fleet.pass_time(SECOND)
@@ -143,7 +143,9 @@ def test_nothing_more_rests_beside_an_older_version() -> None:
     fleet.elect()
     live(fleet, 2 * ALL_REST)
     assert fleet[1].node.config.table.level == ALL_RESTING - 1
-    assert not any(world.node.shard.raft.rests or world.node.config.raft.rests for world in fleet.worlds.values())
+    assert not any(
+        world.node.sides[0].shard.raft.rests or world.node.config.raft.rests for world in fleet.worlds.values()
+    )
 
 
 def test_the_pulse_takes_no_sleep_for_a_stall_and_excuses_a_stall_in_time(fleet: Fleet) -> None:
@@ -161,7 +163,7 @@ def test_a_node_alone_takes_a_tick_a_second_and_removes_keys_in_time() -> None:
     live(fleet, 5 * SECOND)
     assert live(fleet, 20 * SECOND)[1] <= 21
     live(fleet, 5700 + 2 * RAFT_TICK_MS)
-    assert fleet[1].node.shard.keyspace.database(0).size == 0
+    assert fleet[1].node.sides[0].shard.keyspace.database(0).size == 0
 
 
 def test_the_first_write_after_a_rest_is_refused_if_another_shard_has_filled_the_memory() -> None:
@@ -219,9 +221,9 @@ def test_a_watch_outlasts_a_rest(fleet: Fleet) -> None:
 def test_followers_that_miss_their_leader_tell_it_that_they_are_awake(fleet: Fleet) -> None:
     """It may only be slow to be heard, and would else go on resting while they elect another one."""
     fleet.cuts |= {(NodeId(1), NodeId(2)), (NodeId(1), NodeId(3))}
-    while fleet[2].node.rests:
+    while fleet[2].node.sides[0].rests:
         fleet.pass_time(RAFT_TICK_MS)
-    assert not fleet[1].node.rests
+    assert not fleet[1].node.sides[0].rests
     assert not fleet[1].node.config.raft.rests
 
 
@@ -231,10 +233,10 @@ def test_a_leader_that_becomes_the_only_voter_as_it_begins_to_rest_wakes() -> No
     fleet.elect()
     know_each_other(fleet)
     node = fleet[1].node
-    raft = node.shard.raft
+    raft = node.sides[0].shard.raft
     while not raft.rests:
         fleet.pass_time(RAFT_TICK_MS)
-    assert not node.rests
+    assert not node.sides[0].rests
     raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(2)),)))
     fleet.settle()
     assert raft.is_alone

@@ -127,14 +127,14 @@ def test_so_is_who_waits_at_a_leader_that_is_lost_as_it_stops(fleet: Fleet) -> N
 def test_a_node_stops_when_it_has_answered_the_writes_that_other_nodes_passed_on(fleet: Fleet) -> None:
     """It hears late that the write is committed."""
     fleet.pass_time(1000)
-    client, stopping, raft = fleet[2].connect(), fleet[1].node.stopping, fleet[1].node.shard.raft
+    client, stopping, raft = fleet[2].connect(), fleet[1].node.stopping, fleet[1].node.sides[0].shard.raft
     fleet[2].hold = fleet[3].hold = True
     assert say(fleet, client, "INCR n") == []
     with deaf(raft):
         fleet[2].release()
         fleet[3].release()
         fleet.settle()
-        with mock.patch.object(fleet[1].node.leadership, "heirs", return_value=[]):
+        with mock.patch.object(fleet[1].node.sides[0].leadership, "heirs", return_value=[]):
             assert not stopping.may_stop()
         fleet.pass_time(LINGER_MS)
         assert not stopping.may_stop()
@@ -157,21 +157,21 @@ def test_two_that_stop_at_once_do_not_send_leadership_to_and_fro() -> None:
     fleet = Fleet(2)
     fleet.elect()
     fleet.pass_time(1000)
-    first_term = fleet[1].node.shard.raft.term
+    first_term = fleet[1].node.sides[0].shard.raft.term
     stopped: set[int] = set()
     for _ in range(40):
         stopped |= {node for node in (1, 2) if fleet[node].node.stopping.may_stop()}
         fleet.pass_time(50)
     assert stopped == {1, 2}
-    assert fleet[1].node.shard.raft.term <= first_term + 2
+    assert fleet[1].node.sides[0].shard.raft.term <= first_term + 2
 
 
 def test_a_leader_does_not_hand_over_to_who_has_forgotten_what_it_promised() -> None:
     fleet = Fleet()
     fleet.elect()
-    raft = fleet[1].node.shard.raft
+    raft = fleet[1].node.sides[0].shard.raft
     raft.distrust(NodeId(3), knows_it=True)
     assert say(fleet, fleet[1].connect(), "SET k v") == [b"OK"]
     assert raft.leader is not None
     assert raft.leader.followers[NodeId(3)].state is ProgressState.REPLICATE
-    assert [heir for _, heir in fleet[1].node.leadership.heirs(raft)] == [2]
+    assert [heir for _, heir in fleet[1].node.sides[0].leadership.heirs(raft)] == [2]

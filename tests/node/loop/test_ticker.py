@@ -49,7 +49,7 @@ def live(fleet: Fleet, milliseconds: int, *, until_led: bool = False) -> Counter
             fleet.settle()  # which wakes all
             for world in running.values():
                 world.node.raft_clock.sleep()
-        if now_ns == end_ns or (until_led and any(world.node.serves for world in running.values())):
+        if now_ns == end_ns or (until_led and any(world.node.sides[0].serves for world in running.values())):
             return taken
         now_ns = min(end_ns, *(world.node.raft_clock.next_ns for world in running.values()))
 
@@ -69,7 +69,7 @@ def test_an_idle_leader_has_a_lease_at_every_moment(fleet: Fleet) -> None:
     leader = fleet[1].node
     for _ in range(10 * SECOND // 7):
         live(fleet, 7)
-        assert leader.shard.raft.has_lease(leader.monotonic_ms())
+        assert leader.sides[0].shard.raft.has_lease(leader.monotonic_ms())
 
 
 def leaderless_ms(fleet: Fleet) -> int:
@@ -95,13 +95,13 @@ def test_an_idle_leader_that_dies_is_replaced_as_soon_as_a_busy_one(phase_ms: in
 
 def heartbeat(fleet: Fleet) -> Heartbeat:
     """The leader's next one to node 2."""
-    raft = fleet[1].node.shard.raft
+    raft = fleet[1].node.sides[0].shard.raft
     return Heartbeat(NodeId(1), NodeId(2), raft.term, raft.commit_index, 1000, raft.commit_index)
 
 
 def promises(fleet: Fleet) -> bool:
     """Whether node 2 votes for nobody who was not told to stand."""
-    raft = fleet[2].node.shard.raft
+    raft = fleet[2].node.sides[0].shard.raft
     term = raft.term
     raft.step(Vote(NodeId(3), NodeId(2), Term(term + 1), Index(1 << 30), term))
     return raft.term == term
@@ -111,7 +111,7 @@ def promises(fleet: Fleet) -> bool:
 def test_a_promise_begins_when_the_leader_is_heard_however_long_the_node_slept(fleet: Fleet, works_ms: int) -> None:
     """It wakes in the middle of a sleep, and may have something else to do before it reads what its leader says."""
     node, clock = fleet[2].node, fleet[2].clock
-    raft = node.shard.raft
+    raft = node.sides[0].shard.raft
     live(fleet, SECOND)
     live(fleet, (node.raft_clock.next_ns - clock.ns) // MS)
     assert node.raft_clock.next_ns - clock.ns > 5 * RAFT_TICK_MS * MS
@@ -134,7 +134,7 @@ def test_a_promise_begins_when_the_leader_is_heard_however_long_the_node_slept(f
 
 def test_a_paused_node_does_not_make_up_for_what_it_has_missed(fleet: Fleet) -> None:
     """What the leader has sent meanwhile is read before the next tick, so it is not given up."""
-    raft = fleet[2].node.shard.raft
+    raft = fleet[2].node.sides[0].shard.raft
     fleet[2].clock.ns += 60 * SECOND * MS
     fleet[2].node.begin_tick()
     raft.step(heartbeat(fleet))
@@ -151,7 +151,7 @@ def test_an_idle_leader_that_is_more_patient_than_the_others_goes_by_them(fleet:
     leader = fleet[1].node
     for _ in range(10 * SECOND // 50):
         live(fleet, 50)
-        assert leader.shard.raft.has_lease(leader.monotonic_ms())
+        assert leader.sides[0].shard.raft.has_lease(leader.monotonic_ms())
 
 
 def test_a_node_whose_leader_is_excused_takes_all_ticks(fleet: Fleet) -> None:

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from itertools import pairwise
 from types import SimpleNamespace
-from typing import cast
+from typing import Any, cast
 
 import pytest
 
 from redraft.cluster.slot_moves import CancelMove, MoveSlots
 from redraft.errors import CommandError
 from redraft.ids import SLOT_COUNT, GroupId
-from redraft.node.base.slot_map import SHUT, Host, SlotMap
+from redraft.node.base.slot_map import SHUT, SlotMap
 from redraft.node.forwarding.read_index import PATIENCE_TICKS
 from redraft.slots import key_slot, ranges_of
 from support.fleet import RAFT_TICK_MS, Fleet, say
@@ -261,7 +261,7 @@ def test_keys_that_have_moved_are_evicted_as_any_others(fleet: Fleet) -> None:
     finish_moves(fleet)
     fleet.pass_time(1000)
     say(fleet, client, *(f"SET {later}{number} {'x' * 100}" for number in range(200)))
-    say(fleet, client, f"CONFIG SET maxmemory {fleet[1].node.room.used_bytes()[0] * 3 // 4}")
+    say(fleet, client, f"CONFIG SET maxmemory {fleet[1].node.sides[0].room.used_bytes()[0] * 3 // 4}")
     left = [len(keys) for keys in say(fleet, client, f"KEYS {moved}*", f"KEYS {later}*")]  # type: ignore[arg-type]
     assert left[0] < 120
     assert left[1] > 180
@@ -372,7 +372,7 @@ def test_slots_that_were_given_to_a_shard_that_is_not_here_yet_are_shut(fleet: F
     ask_to_move(fleet, keys, 3)
     node = fleet[2].node
     [number] = node.config.table.moves
-    slot_map = SlotMap(cast(Host, SimpleNamespace(config=node.config, sides=node.sides[:3])), 4)
+    slot_map = SlotMap(cast(Any, SimpleNamespace(config=node.config, sides=node.sides[:3])), 4)
     slot_map.done = {number}
     assert slot_map.refresh()
     assert {slot_map.places[key_slot(key.encode())] for key in keys} == {SHUT}

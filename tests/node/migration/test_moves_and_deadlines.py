@@ -37,7 +37,7 @@ def begin_move(fleet: Fleet) -> None:
 
 def test_a_deadline_stays_where_it_is_though_a_part_takes_long(fleet: Fleet) -> None:
     client = fleet[3].connect()
-    deadline_ms = fleet[1].node.state_ms + 60_000
+    deadline_ms = fleet[1].node.sides[0].state_ms + 60_000
     assert say(fleet, client, *[f"SET {key} v PXAT {deadline_ms}" for key in KEYS]) == [b"OK"] * len(KEYS)
     begin_move(fleet)
     for world in fleet.worlds.values():
@@ -48,7 +48,7 @@ def test_a_deadline_stays_where_it_is_though_a_part_takes_long(fleet: Fleet) -> 
 
 @pytest.mark.parametrize("ahead_ms", [-5000, 5000])
 def test_a_key_lives_as_long_in_a_shard_whose_time_is_another(fleet: Fleet, ahead_ms: int) -> None:
-    client, clocks = fleet[3].connect(), fleet[1].node.clocks
+    client, clocks = fleet[3].connect(), fleet[1].node.sides[0].clocks
     for world in fleet.worlds.values():
         side = world.node.sides[1 if ahead_ms < 0 else 0]
         now_ns = world.node.clock.monotonic_ns()

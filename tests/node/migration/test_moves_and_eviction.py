@@ -46,7 +46,7 @@ def fill(fleet: Fleet, policy: str = "allkeys-lru") -> int:
     ask(fleet, *[f"RPUSH {key} {'v' * 9000}" if key in MOVED[::2] else f"SET {key} {'v' * 900}" for key in KEYS])
     ask(fleet, *[f"EXPIRE {key} 9999" for key in KEYS])
     fleet.pass_time(2 * RAFT_TICK_MS)
-    limit = fleet[1].node.room.used_bytes()[0] * 100 // 96
+    limit = fleet[1].node.sides[0].room.used_bytes()[0] * 100 // 96
     configure(fleet, f"maxmemory {limit}")
     return limit
 
@@ -109,8 +109,8 @@ def test_the_limit_holds_for_writes_during_a_move(fleet: Fleet, monkeypatch: pyt
     def write() -> None:
         ask(fleet, *[f"SET {{b}}{number} {'v' * 2000} EX 99999" for number in range(50)])
         fleet.pass_time(5 * RAFT_TICK_MS)
-        assert 0.85 * limit < node.room.used_bytes()[0] - node.duplicates.total_bytes() < 1.02 * limit
-        assert all(node.shard.keyspace.databases[0].peek(key.encode()) is not None for key in MOVED)
+        assert 0.85 * limit < node.sides[0].room.used_bytes()[0] - node.duplicates.total_bytes() < 1.02 * limit
+        assert all(node.sides[0].shard.keyspace.databases[0].peek(key.encode()) is not None for key in MOVED)
 
     move_with(fleet, monkeypatch, write)
 
@@ -129,7 +129,7 @@ def test_a_cancelled_move_evicts_nothing(fleet: Fleet, monkeypatch: pytest.Monke
 def test_a_replica_that_missed_the_start_evicts_nothing(fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> None:
     def forget() -> None:
         for world in fleet.worlds.values():
-            world.node.shard.keyspace.migrations = MigrationLedger()
+            world.node.sides[0].shard.keyspace.migrations = MigrationLedger()
 
     fill(fleet)
     move_with(fleet, monkeypatch, forget)

@@ -103,7 +103,7 @@ def assert_only_in(fleet: Fleet, shard: int) -> None:
 def put(fleet: Fleet, argv: list[bytes]) -> None:
     """A word reaches the destination's leader, however late."""
     led = side(fleet, DESTINATION)
-    led.shard.add_write(None, led.table.lookup_logged(argv), argv, 0)
+    led.shard.add_write(None, led._node.table.lookup_logged(argv), argv, 0)
     led.stir()
     fleet.settle()
 

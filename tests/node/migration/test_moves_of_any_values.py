@@ -55,7 +55,7 @@ def test_the_other_shard_has_the_same_when_it_owns_them(seed: int, monkeypatch: 
     monkeypatch.setattr("redraft.node.migration.chunks.PART_KEYS", random.choice((1, 3, 250)))
     monkeypatch.setattr("redraft.node.migration.chunks.PART_BYTES", random.choice((60, 300)))
     fleet = fleet_of_four()
-    source, to, own = fleet[2].node.sides[1].shard, fleet[1].node.shard, Ownership.own
+    source, to, own = fleet[2].node.sides[1].shard, fleet[1].node.sides[0].shard, Ownership.own
     found: list[dict[bytes, Any]] = []
 
     def compare(self: Ownership, move: int) -> Ownership:

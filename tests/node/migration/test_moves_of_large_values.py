@@ -64,7 +64,7 @@ def test_a_large_collection_is_the_same_at_the_other_shard(fleet: Fleet, monkeyp
     assert max(sizes) <= 8
     assert fleet[1].node.config.table.ended[-1].end.keys == KEYS
     for world in fleet.worlds.values():
-        world.node.shard.keyspace.check()
+        world.node.sides[0].shard.keyspace.check()
 
 
 def test_a_value_that_is_touched_between_two_portions_when_its_slots_are_sealed_is_whole(

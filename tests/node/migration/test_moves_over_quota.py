@@ -39,7 +39,7 @@ def begin_move(fleet: Fleet) -> dict[str, Any]:
 
 def keys_here(fleet: Fleet) -> int:
     """How many keys the first shard has, hidden ones too."""
-    return fleet[1].node.shard.keyspace.databases[0].size
+    return fleet[1].node.sides[0].shard.keyspace.databases[0].size
 
 
 def test_keys_stay_where_they_are_while_the_other_shard_has_no_memory_for_them(fleet: Fleet) -> None:
@@ -65,7 +65,7 @@ def test_keys_come_where_others_can_be_evicted(fleet: Fleet) -> None:
     assert say(fleet, client, "SET a v") == [b"OK"]
     leader.settings.maxmemory = 100_000  # the keys take 65,000, and are here twice while they move
     leader.settings.maxmemory_policy = "allkeys-lru"
-    leader.evictor.follow_policy()
+    leader.sides[0].evictor.follow_policy()
     begin_move(fleet)
     assert not leader.config.table.moves
 
@@ -76,7 +76,7 @@ def test_a_key_that_is_too_large_is_named_and_the_move_can_be_cancelled(
     monkeypatch.setattr(
         "redraft.node.migration.internal_client.MOST_UNANSWERED", 1
     )  # parts that share an entry are refused with it
-    client, raft = fleet[3].connect(), fleet[1].node.shard.raft
+    client, raft = fleet[3].connect(), fleet[1].node.sides[0].shard.raft
     assert say(fleet, client, *[f"SET {key} v" for key in KEYS[:30]], f"SET {KEYS[30]} {'v' * 5000}")[-1] == b"OK"
     assert raft.leader is not None
     raft.leader._config = structs.replace(raft.leader._config, max_entry_bytes=4000)

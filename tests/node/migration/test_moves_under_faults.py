@@ -104,8 +104,8 @@ def test_a_source_that_has_lost_its_seal_gives_what_the_other_shard_owns(fleet: 
     received = [b"RECEIVE", b"1", b"1", b"%d-%d" % (slot, slot), b"0-4095"]
     owned = [b"OWN", b"1", b"1", b"0", b"%d" % leader.now_ms, library.encode(library.EMPTY)]
     for argv in ([b"REDRAFT", *received], [b"REDRAFT", *owned]):
-        leader.shard.add_write(None, leader.table.lookup_logged(argv), argv, 0)
-        leader.stir()
+        leader.sides[0].shard.add_write(None, leader.table.lookup_logged(argv), argv, 0)
+        leader.sides[0].stir()
     fleet.settle()
     ask_to_move(fleet, key, 1)
     if is_cancelled:

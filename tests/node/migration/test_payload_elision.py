@@ -65,9 +65,9 @@ def expect_moved_at_once(fleet: Fleet) -> None:
     assert fleet[1].node.config.table.ended[-1].end.attempts == 1
     assert log_of(fleet, 1) == log_of(fleet, 2) == log_of(fleet, 3)
     for world in fleet.worlds.values():
-        assert [world.node.shard.keyspace.databases[0].peek(key.encode()) for key in KEYS] == [TEXT.encode()] * len(
-            KEYS
-        )
+        assert [world.node.sides[0].shard.keyspace.databases[0].peek(key.encode()) for key in KEYS] == [
+            TEXT.encode()
+        ] * len(KEYS)
 
 
 def test_neither_a_split_nor_a_merge_sends_a_value_of_any_kind(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -103,7 +103,7 @@ def test_strings_take_no_memory_twice_while_two_shards_of_a_node_have_them() -> 
     move(fleet)
     finish_moves(fleet)
     for world, value in zip(fleet.worlds.values(), before, strict=True):
-        assert world.node.shard.keyspace.databases[0].peek(key) is value
+        assert world.node.sides[0].shard.keyspace.databases[0].peek(key) is value
 
 
 def test_a_start_needs_nothing_of_the_source_whose_keys_are_gone(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -196,8 +196,8 @@ def test_writes_of_clients_to_the_destination_do_not_stand_in_the_way(monkeypatc
         end()
         congested.append(fleet[1].node.congested())
 
-    end = fleet[1].node.shard.end_batch
-    monkeypatch.setattr(fleet[1].node.shard, "end_batch", end_batch)
+    end = fleet[1].node.sides[0].shard.end_batch
+    monkeypatch.setattr(fleet[1].node.sides[0].shard, "end_batch", end_batch)
     sent = listen(fleet, monkeypatch, write)
     move(fleet)
     finish_moves(fleet)

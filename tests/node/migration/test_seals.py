@@ -42,7 +42,7 @@ def apart() -> Fleet:
 def put(side: Side, *words: bytes) -> None:
     """Put an internal command into the batch of a shard's leader."""
     argv = [b"REDRAFT", *words]
-    side.shard.add_write(None, side.table.lookup_logged(argv), argv, 0)
+    side.shard.add_write(None, side._node.table.lookup_logged(argv), argv, 0)
     side.stir()
 
 
@@ -63,11 +63,11 @@ def answer_of_a_late_heir(*commands: tuple[bytes, ...]) -> Answer:
     with applying_nothing(heir):
         fleet[1].node.changes.ask(MOVE, lambda _: None)
         fleet.pass_time(10 * RAFT_TICK_MS)
-        fleet[1].node.leadership.hand_over(fleet[1].node.shard.raft, heir.id)
+        fleet[1].node.sides[0].leadership.hand_over(fleet[1].node.sides[0].shard.raft, heir.id)
         fleet.settle()
         by_old_map = Request(99, 1, 0, 2, b"".join(map(pack, commands)), epoch=1)
         heir.incoming.receive_frame(NodeId(2), Frame(requests=[by_old_map]))
-        assert heir.forwarding.held or heir.reads.gathered
+        assert heir.sides[0].forwarding.held or heir.sides[0].reads.gathered
     with mock.patch.object(heir.peers, "send_answer") as send_answer:
         fleet.pass_time(2 * RAFT_TICK_MS)
     heir.check()
@@ -121,9 +121,9 @@ def test_a_source_that_repeats_a_lost_seal_logs_no_write_behind_it(apart: Fleet)
     apart.settle()
     client = apart[1].connect()
     with applying_nothing(source):
-        last_index = source.shard.raft._log.last_index
+        last_index = source.sides[0].shard.raft._log.last_index
         apart.pass_time(2 * RAFT_TICK_MS)
-        assert source.shard.raft._log.last_index > last_index
+        assert source.sides[0].shard.raft._log.last_index > last_index
         assert say(apart, client, f"SET {KEY} v") == []
     finish_moves(apart)
     assert client.replies() + say(apart, client, f"GET {KEY}") == [b"OK", b"v"]
@@ -139,7 +139,7 @@ def test_slots_are_shut_until_the_seal_of_a_move_that_is_over_is_undone() -> Non
     fleet.settle()
     put(source, b"SEAL", b"1", SLOTS, b"0-4095")
     assert say(fleet, client, f"SET {KEY} v") == [b"OK"]
-    assert source.shard.keyspace.hidden() == {SLOT}
+    assert source.sides[0].shard.keyspace.hidden() == {SLOT}
     client.ask("DBSIZE", f"GET {KEY}")
     fleet.settle()
     fleet.pass_time(10 * RAFT_TICK_MS)
@@ -238,8 +238,8 @@ def test_no_element_is_lost_when_a_pop_has_waited_for_a_move_and_the_source_gets
     fleet = fleet_of_four()
     source, waiting, pushing = fleet[1].node, fleet[3].connect(), fleet[2].connect()
     move_during_a_pause(fleet, (waiting, f"BLPOP {KEY} 0"))
-    source.leadership.hand_over(source.shard.raft, NodeId(3))
-    source.stir()
+    source.sides[0].leadership.hand_over(source.sides[0].shard.raft, NodeId(3))
+    source.sides[0].stir()
     assert say(fleet, pushing, f"RPUSH {KEY} element") == [1]
     fleet.pass_time(2 * RAFT_TICK_MS)
     assert say(fleet, pushing, f"LLEN {KEY}") == [0]
@@ -251,11 +251,11 @@ def test_a_client_is_cut_off_for_a_lost_write_while_its_next_command_waits_for_a
     fleet = fleet_of_four()
     node, client = fleet[1].node, fleet[1].connect()
     node.settings.on_unknown_outcome = "close"
-    node.shard.closed |= {SLOT}
+    node.sides[0].shard.closed |= {SLOT}
     node.follow_slots()
     fleet.cut(1)
     assert say(fleet, client, f"SET {OTHER} v") == []
-    while node.shard.raft.leader is not None:
+    while node.sides[0].shard.raft.leader is not None:
         fleet.pass_time(RAFT_TICK_MS)
     assert say(fleet, client, f"GET {KEY}") == []
     fleet[1].clock.ns += 60_000_000_000
@@ -329,7 +329,7 @@ UNBLOCKED = ReplyError("UNBLOCKED client unblocked via CLIENT UNBLOCK")
 def seal(fleet: Fleet) -> None:
     """The first shard's leader shuts the slot, and puts the seal into its batch. The move goes no further."""
     source = fleet[1].node
-    source.shard.closed |= {SLOT}
+    source.sides[0].shard.closed |= {SLOT}
     source.follow_slots()
     put(source, b"SEAL", b"1", SLOTS, b"0-4095")
 
@@ -337,7 +337,7 @@ def seal(fleet: Fleet) -> None:
 def unseal(fleet: Fleet) -> None:
     source = fleet[1].node
     put(source, b"UNSEAL", b"1")
-    source.shard.closed -= {SLOT}
+    source.sides[0].shard.closed -= {SLOT}
     source.follow_slots()
     fleet.pass_time(2 * RAFT_TICK_MS)
 

@@ -225,7 +225,7 @@ def test_what_cannot_be_divided_is_refused_in_words(fleet: Fleet) -> None:
     }.items():
         (reply,) = say(fleet, client, line)
         assert text in str(reply)
-    assert fleet[1].node.shard.raft.leader_id != NO_NODE
+    assert fleet[1].node.sides[0].shard.raft.leader_id != NO_NODE
 
 
 def test_the_last_node_of_a_cluster_begins_a_new_shard_alone(fleet: Fleet) -> None:
@@ -260,9 +260,9 @@ def test_a_shard_is_not_divided_again_for_the_keys_that_have_left_and_are_not_de
     monkeypatch.setattr("redraft.node.migration.manager.Moving._clear", lambda _: None)  # as if there were very many
     say(fleet, fleet[1].connect(), "MSET " + " ".join(f"key-{number} {'v' * 500}" for number in range(400)))
     for world in fleet.worlds.values():
-        world.node.settings.auto_split = world.node.shard.keyspace.memory_bytes() * 2 // 3
+        world.node.settings.auto_split = world.node.sides[0].shard.keyspace.memory_bytes() * 2 // 3
     fleet.pass_time(3 * LOOK_TICKS * RAFT_TICK_MS)
-    assert fleet[1].node.shard.keyspace.hidden()
+    assert fleet[1].node.sides[0].shard.keyspace.hidden()
     assert owners(fleet) == [8192, 8192]
 
 

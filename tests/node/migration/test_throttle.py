@@ -92,7 +92,7 @@ def test_a_move_that_is_sealed_or_cancelled_waits_for_no_count(
     if is_sealed:
         seal = [b"REDRAFT", b"SEAL", b"1", b"4096-8191", b"4096-8191"]
         side = fleet[2].node.sides[1]
-        Line(fleet[2].node, side).say_here(seal, side.shard.raft.term)
+        Line(fleet[2].node, fleet[2].node.desk, side).say_here(seal, side.shard.raft.term)
     else:
         fleet[3].node.changes.ask(CancelMove(1), lambda _: None)
     fleet.pass_time(10 * RAFT_TICK_MS)

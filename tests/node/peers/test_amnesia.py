@@ -13,6 +13,7 @@ from redraft.cluster.changes import Admit, Change, Retire
 from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
 from redraft.levels import NEWEST, WITNESSES
 from redraft.node.placement.reconciler import Placing
+from redraft.node.status.members import member_statuses
 from redraft.node.transport.clock_messages import ClockWord
 from redraft.node.transport.outbox import Peers
 from redraft.raft.log import Gap
@@ -41,11 +42,11 @@ def read_all(fleet: Fleet, name: str, count: int) -> None:
 def states(fleet: Fleet) -> list[tuple[int, bool]]:
     """Of each node that is up: what it has applied, and whether it is forgetful."""
     up = [world.node for node, world in fleet.worlds.items() if node not in fleet.down]
-    return [(node.shard.applied.index, bool(node.memory.forgotten())) for node in up]
+    return [(node.sides[0].shard.applied.index, bool(node.memory.forgotten())) for node in up]
 
 
 def forgetful_members(fleet: Fleet, of: int) -> list[int]:
-    statuses = fleet[of].node.members.statuses()
+    statuses = member_statuses(fleet[of].node)
     return [status.id for status in statuses if status.forgetful]
 
 
@@ -98,7 +99,7 @@ def test_a_node_that_was_started_since_the_copy_is_known_by_that(caplog: pytest.
     fleet.start(2)
     fleet.start(3)
     fleet.pass_time(10_000)
-    assert not any(world.node.serves for world in fleet.worlds.values() if world.node.id != 1)
+    assert not any(world.node.sides[0].serves for world in fleet.worlds.values() if world.node.id != 1)
     assert forgetful_members(fleet, 2) == [3] == forgetful_members(fleet, 3)
     assert "waits for node 1, which may know more" in fleet[3].node.memory.status()
     fleet.start(1)
@@ -131,7 +132,7 @@ def test_a_copy_knows_by_itself_that_it_is_one(caplog: pytest.LogCaptureFixture)
     fleet.start(3)
     fleet.pass_time(10_000)
     assert "is a copy of this node's" in caplog.text
-    assert not any(fleet[node].node.serves for node in (2, 3))
+    assert not any(fleet[node].node.sides[0].serves for node in (2, 3))
     fleet.start(1)
     fleet.pass_time(5000)
     read_all(fleet, "b", 20)
@@ -180,7 +181,7 @@ def test_a_vote_of_a_node_that_is_put_back_while_it_ran_does_not_elect_who_lacks
     fleet.start(2)
     fleet.start(3)
     fleet.pass_time(10_000)
-    assert not any(fleet[node].node.serves for node in (2, 3))
+    assert not any(fleet[node].node.sides[0].serves for node in (2, 3))
     fleet.start(1)
     fleet.pass_time(5000)
     read_all(fleet, "b", 20)
@@ -201,14 +202,14 @@ def test_a_forgetful_node_that_is_started_again_has_not_forgotten_that_it_is_one
     put_back()
     fleet.start(3)
     fleet.pass_time(300)
-    assert fleet[3].node.shard.raft.forgetful
+    assert fleet[3].node.sides[0].shard.raft.forgetful
     fleet.kill(1)
     fleet.kill(3)
     fleet.start(3)
-    assert fleet[3].node.shard.raft.forgetful
+    assert fleet[3].node.sides[0].shard.raft.forgetful
     fleet.start(2)
     fleet.pass_time(10_000)
-    assert not any(fleet[node].node.serves for node in (2, 3))
+    assert not any(fleet[node].node.sides[0].serves for node in (2, 3))
     fleet.start(1)
     fleet.pass_time(5000)
     read_all(fleet, "b", 20)
@@ -242,7 +243,7 @@ def test_of_two_nodes_the_one_that_forgot_votes_for_the_one_that_did_not() -> No
     fleet.kill(2)
     put_back()
     fleet.pass_time(3000)
-    assert not fleet[1].node.serves
+    assert not fleet[1].node.sides[0].serves
     fleet.start(2)
     fleet.pass_time(5000)
     assert fleet.leader() == 1
@@ -318,7 +319,7 @@ def test_those_whose_disks_were_put_back_wait_for_who_is_being_restarted() -> No
         fleet[node].born_ns = 10 + node
         fleet.start(node)
     fleet.pass_time(60_000)
-    assert not any(fleet[node].node.serves for node in (1, 2))
+    assert not any(fleet[node].node.sides[0].serves for node in (1, 2))
     assert "waits for node 3, which may know more" in fleet[1].node.memory.status()
     remembered = fleet[3].copy()
     fleet.start(3)
@@ -408,8 +409,8 @@ def test_most_of_one_half_do_not_go_on_without_those_who_remember_in_the_other()
     for node in (1, 2, 3):
         fleet.start(node)
     fleet.pass_time(20_000)
-    assert [fleet[node].node.shard.raft.forgetful for node in (1, 2, 3)] == [True, True, False]
-    assert not any(fleet[node].node.serves for node in (1, 2, 3))
+    assert [fleet[node].node.sides[0].shard.raft.forgetful for node in (1, 2, 3)] == [True, True, False]
+    assert not any(fleet[node].node.sides[0].serves for node in (1, 2, 3))
     fleet.start(4)
     fleet.pass_time(5000)
     read_all(fleet, "b", 10)
@@ -429,9 +430,9 @@ def test_who_is_being_removed_is_heard_as_long_as_that_is_not_committed() -> Non
     fleet.start(3)
     fleet.pass_time(500)
     fleet.cut(1)
-    fleet[3].node.shard.raft.successor = NodeId(2)
+    fleet[3].node.sides[0].shard.raft.successor = NodeId(2)
     fleet.pass_time(5000, paused=(1,))
-    assert fleet[2].node.serves
+    assert fleet[2].node.sides[0].serves
     client = fleet[2].connect()
     assert say(fleet, client, "SET b 1") == [b"OK"]
     fleet.kill(3)
@@ -439,10 +440,10 @@ def test_who_is_being_removed_is_heard_as_long_as_that_is_not_committed() -> Non
     fleet.kill(2)
     fleet.cuts.clear()
     fleet.start(3)
-    fleet[1].node.shard.raft.change_members(ConfChange((MemberChange(ChangeKind.REMOVE, NodeId(2)),), b"0"))
+    fleet[1].node.sides[0].shard.raft.change_members(ConfChange((MemberChange(ChangeKind.REMOVE, NodeId(2)),), b"0"))
     fleet.pass_time(20_000)
-    assert fleet[3].node.shard.raft.forgetful
-    assert not any(fleet[node].node.serves for node in (1, 3))
+    assert fleet[3].node.sides[0].shard.raft.forgetful
+    assert not any(fleet[node].node.sides[0].serves for node in (1, 3))
     fleet.start(2)
     fleet.pass_time(5000)
     assert say(fleet, fleet[fleet.leader()].connect(), "GET b") == [b"1"]
@@ -465,7 +466,7 @@ def test_nobody_waits_for_who_was_removed_since_the_copy() -> None:
     fleet.kill(3)
     put_back()
     fleet.pass_time(5000)
-    assert not fleet[2].node.serves
+    assert not fleet[2].node.sides[0].serves
     fleet.start(3)
     fleet.pass_time(10_000)
     read_all(fleet, "b", 5)
@@ -510,7 +511,7 @@ def test_a_node_that_is_started_again_while_it_catches_up_does_so_in_an_idle_gro
     fleet.cut_between(2, 3)
     fleet.start(3)
     fleet.pass_time(300)
-    assert fleet[3].node.shard.raft.forgetful
+    assert fleet[3].node.sides[0].shard.raft.forgetful
     fleet[3].restart()  # the leader does not hear that the link has ended before it has a new one
     fleet.heal()
     fleet[1].node.memory.on_link_opened(NodeId(3))
@@ -530,7 +531,7 @@ def test_a_lease_does_not_rest_on_a_node_that_has_forgotten_its_promise() -> Non
         fleet.start(node)
     fleet.pass_time(12_000)
     if fleet.leader() != 1:
-        fleet[fleet.leader()].node.shard.raft.transfer_leader(NodeId(1))
+        fleet[fleet.leader()].node.sides[0].shard.raft.transfer_leader(NodeId(1))
     fleet.pass_time(500)
     write(fleet, "b", 1)
     fleet.kill(3)
@@ -546,8 +547,8 @@ def test_a_lease_does_not_rest_on_a_node_that_has_forgotten_its_promise() -> Non
 
 def damage_unapplied(fleet: Fleet, node: int) -> None:
     """A node's store tells it that its first unapplied entry cannot be read."""
-    index = Index(fleet[node].node.shard.applied.index + 1)
-    assert index <= fleet[node].node.shard.raft.last_index
+    index = Index(fleet[node].node.sides[0].shard.applied.index + 1)
+    assert index <= fleet[node].node.sides[0].shard.raft.last_index
     fleet[node].node.log_repair.on_damaged("the data is damaged", {FIRST_SHARD_GROUP: Gap(index, index)})
     fleet[node].node.log_repair.on_replaced()
 
@@ -570,7 +571,7 @@ def test_a_node_that_drops_an_acknowledged_entry_elects_nobody_who_lacks_it(*, r
         fleet.start(2)
     fleet.heal()
     fleet.pass_time(5000)
-    assert [fleet[node].node.shard.raft.leader for node in (2, 3)] == [None, None]
+    assert [fleet[node].node.sides[0].shard.raft.leader for node in (2, 3)] == [None, None]
     fleet.start(1)
     fleet.pass_time(4000)
     all_alike(fleet)
@@ -585,7 +586,7 @@ def test_a_leader_that_drops_an_entry_leads_no_more_and_gets_it_from_the_next() 
     fleet.tick_all()
     damage_unapplied(fleet, 1)
     fleet.settle()
-    assert fleet[1].node.shard.raft.leader is None
+    assert fleet[1].node.sides[0].shard.raft.leader is None
     assert forgetful_members(fleet, 2) == [1]
     fleet.pass_time(3000)
     all_alike(fleet)
@@ -598,12 +599,14 @@ def two_voters_and_a_learner() -> tuple[Fleet, Callable[[], None]]:
     fleet.elect(1)
     know_each_other(fleet)
     with mock.patch.object(Placing, "tick"):
-        fleet[1].node.shard.raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(3)),), b"0"))
+        fleet[1].node.sides[0].shard.raft.change_members(
+            ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(3)),), b"0")
+        )
         fleet.pass_time(300)
         put_back = fleet[1].copy()
         write(fleet, "a", 10)
         fleet.pass_time(300)
-    assert fleet[2].node.shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2)), learners=(NodeId(3),))
+    assert fleet[2].node.sides[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2)), learners=(NodeId(3),))
     return fleet, put_back
 
 
@@ -613,7 +616,7 @@ def test_one_of_two_voters_commits_nothing_with_a_third_of_whom_the_other_has_no
     fleet.cut(2)
     fleet[1].node.placing.look_soon()
     fleet.pass_time(100)
-    assert fleet[3].node.shard.raft.conf.voters == (1, 2, 3)
+    assert fleet[3].node.sides[0].shard.raft.conf.voters == (1, 2, 3)
     assert say(fleet, fleet[1].connect(), "SET b 1") == []
     fleet.kill(1)
     put_back()
@@ -622,7 +625,7 @@ def test_one_of_two_voters_commits_nothing_with_a_third_of_whom_the_other_has_no
     fleet.pass_time(10_000)
     read_all(fleet, "a", 10)
     all_alike(fleet)
-    assert fleet[3].node.shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+    assert fleet[3].node.sides[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
 
 
 def test_a_voter_is_added_at_once_while_a_node_is_of_a_version_that_knows_no_other_way() -> None:
@@ -634,13 +637,13 @@ def test_a_voter_is_added_at_once_while_a_node_is_of_a_version_that_knows_no_oth
         fleet.cut(2)
         fleet[1].node.placing.look_soon()
         fleet.pass_time(100)
-    assert fleet[3].node.shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+    assert fleet[3].node.sides[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
 
 
 def test_a_new_cluster_adds_no_voter_without_witnesses_while_a_founder_has_not_announced_its_version() -> None:
     """It is below the feature level for that only because it does not know better yet (seed 468636)."""
     fleet = Fleet(3, auto_rebalance=False)
-    raft = fleet[1].node.shard.raft
+    raft = fleet[1].node.sides[0].shard.raft
     with deaf(fleet[2].node.config.raft):
         fleet.elect(1)
         fleet.pass_time(500)
@@ -705,7 +708,7 @@ def test_who_has_forgotten_a_vote_for_a_voter_of_whom_nobody_else_knows_gives_no
     fleet.cut(2)
     fleet[1].node.placing.look_soon()
     fleet.pass_time(100)
-    fleet[1].node.shard.raft.transfer_leader(NodeId(3))
+    fleet[1].node.sides[0].shard.raft.transfer_leader(NodeId(3))
     fleet.pass_time(400)
     voted = fleet[1].log.hard_state
     assert voted.vote == 3
@@ -715,7 +718,7 @@ def test_who_has_forgotten_a_vote_for_a_voter_of_whom_nobody_else_knows_gives_no
     fleet.heal()
     fleet.start(1)
     fleet.pass_time(10_000)
-    assert fleet[fleet.leader()].node.shard.raft.term > voted.term
+    assert fleet[fleet.leader()].node.sides[0].shard.raft.term > voted.term
     read_all(fleet, "b", 10)
 
 
@@ -727,7 +730,7 @@ def test_a_promotion_is_answered_when_the_next_change_can_be_made() -> None:
         fleet.pass_time(50)
         replies = client.replies()
     assert replies == [b"OK"]
-    assert fleet[1].node.shard.raft.applied_conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+    assert fleet[1].node.sides[0].shard.raft.applied_conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
 
 
 def test_two_that_have_forgotten_are_no_majority_if_a_better_log_has_five_voters() -> None:
@@ -737,11 +740,11 @@ def test_two_that_have_forgotten_are_no_majority_if_a_better_log_has_five_voters
     know_each_other(fleet)
     learners = tuple(MemberChange(ChangeKind.ADD_LEARNER, NodeId(node)) for node in (4, 5))
     with mock.patch.object(Placing, "tick"):
-        fleet[1].node.shard.raft.change_members(ConfChange(learners, b"0"))
+        fleet[1].node.sides[0].shard.raft.change_members(ConfChange(learners, b"0"))
         fleet.pass_time(300)
         put_backs = [fleet[node].copy() for node in (1, 2)]
     fleet.pass_time(2000)
-    assert fleet[3].node.shard.raft.conf.voters == (1, 2, 3, 4, 5)
+    assert fleet[3].node.sides[0].shard.raft.conf.voters == (1, 2, 3, 4, 5)
     fleet.cut(3)
     write(fleet, "a", 1)
     for node in (1, 2, 4, 5):
@@ -751,7 +754,7 @@ def test_two_that_have_forgotten_are_no_majority_if_a_better_log_has_five_voters
         put_back()
         fleet.start(node)
     fleet.pass_time(6000)
-    assert [fleet[node].node.shard.raft.leader for node in (1, 2, 3)] == [None, None, None]
+    assert [fleet[node].node.sides[0].shard.raft.leader for node in (1, 2, 3)] == [None, None, None]
     fleet.start(4)
     fleet.start(5)
     fleet.pass_time(4000)
@@ -765,7 +768,9 @@ def test_who_has_forgotten_that_a_voter_became_a_learner_does_not_wait_for_a_log
     write(fleet, "a", 3)
     put_back = fleet[1].copy()
     with mock.patch.object(Placing, "tick"):
-        fleet[1].node.shard.raft.change_members(ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(3)),), b"0"))
+        fleet[1].node.sides[0].shard.raft.change_members(
+            ConfChange((MemberChange(ChangeKind.ADD_LEARNER, NodeId(3)),), b"0")
+        )
         write(fleet, "b", 3)
         fleet.pass_time(300)
         fleet.cut(2)

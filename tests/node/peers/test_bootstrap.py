@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from redraft.ids import NodeId
-from redraft.node.peers.dialer import Call, NodeCaller, OutcastError
+from redraft.node.peers.dialer import Call, OutcastError
 from redraft.node.transport.handshake import NONCE_BYTES, Introduction
 from redraft.raft.status import Role
 from support.fleet import Fleet, say
@@ -42,7 +42,7 @@ class Founders:
 
     def greet(self, caller: int, answerer: int) -> None:
         """One node dials another. Raises OutcastError."""
-        call = Call(NodeCaller(self.fleet[caller].node), NodeId(answerer), b"FRAMES", b"n" * NONCE_BYTES)
+        call = Call(self.fleet[caller].node.caller, NodeId(answerer), b"FRAMES", b"n" * NONCE_BYTES)
         client = self.fleet[answerer].connect()
         reply = ask(client, call.on_answered(ask(client, call.greeting())))
         if isinstance(reply, ReplyError):
@@ -59,7 +59,7 @@ class Founders:
 
 
 def roles(fleet: Fleet) -> list[Role]:
-    return [fleet[number].node.shard.raft.role for number in (1, 2, 3) if NodeId(number) not in fleet.down]
+    return [fleet[number].node.sides[0].shard.raft.role for number in (1, 2, 3) if NodeId(number) not in fleet.down]
 
 
 def test_founders_that_have_all_met_elect_a_leader() -> None:
@@ -147,7 +147,7 @@ def test_one_founder_that_was_emptied_takes_no_part_before_all_have_let_it_in() 
     fleet.pass_time(1000)
     founders.wipe(3)
     fleet.pass_time(2000)
-    raft = fleet[3].node.shard.raft
+    raft = fleet[3].node.sides[0].shard.raft
     assert (raft.term, raft.last_index) == (0, 0)
     with pytest.raises(OutcastError):
         founders.greet(3, 2)

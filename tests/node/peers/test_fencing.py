@@ -8,10 +8,12 @@ import pytest
 
 from redraft.errors import OldCopyError
 from redraft.ids import Index, NodeId, Term
+from redraft.node.base.credentials import Cluster
 from redraft.node.commands.all import TABLE
-from redraft.node.peers.dialer import Call, NodeCaller, OutcastError
+from redraft.node.peers.dialer import Call, OutcastError
+from redraft.node.status.members import member_statuses
 from redraft.node.transport.framing import framed
-from redraft.node.transport.handshake import NONCE_BYTES, OUTCAST, REFUSED, Cluster, GreetingError, Introduction
+from redraft.node.transport.handshake import NONCE_BYTES, OUTCAST, REFUSED, GreetingError, Introduction
 from redraft.node.transport.outbox import Frame, decode_frame, encode_frame
 from redraft.raft.messages import ConfState, Heartbeat, SnapshotMeta
 from support.fleet import Fleet, deaf
@@ -74,11 +76,11 @@ def test_the_second_copy_of_a_directory_is_told_to_stop_and_the_first_keeps_its_
     told = answer_of(second)
     assert told.startswith(f"{OUTCAST}node 2 runs already, at 10.0.0.2:7000: of two copies of a directory only one may")
     assert not first.closed
-    assert here.node.incoming.link_of(TWO).run_id == "first"
+    assert here.node.inbound.link_of(TWO).run_id == "first"
 
 
 def test_an_outcast_stops_only_when_the_other_has_proved_who_it_is(fleet: Fleet) -> None:
-    call = Call(NodeCaller(node(2, "second").node), NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
+    call = Call(node(2, "second").node.caller, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
     with pytest.raises(GreetingError):
         call.on_refused(f"{OUTCAST}says who it likes")
     call.on_answered(ask(fleet[1].connect(), call.greeting()))
@@ -124,7 +126,7 @@ def test_who_gives_up_waiting_leaves_nothing_behind(fleet: Fleet) -> None:
     first = greet(node(2, "first"), here)
     greet(node(2, "second"), here).hang_up()
     pass_ticks(here, 3000, first)
-    assert here.node.incoming.link_of(TWO).run_id == "first"
+    assert here.node.inbound.link_of(TWO).run_id == "first"
 
 
 def test_what_was_sent_while_this_node_slept_counts(fleet: Fleet) -> None:
@@ -182,11 +184,11 @@ def test_an_echo_of_an_earlier_process_s_beat_is_none(fleet: Fleet) -> None:
 def test_a_link_that_gave_way_says_nothing_more(fleet: Fleet) -> None:
     here = fleet[1]
     first = greet(node(2, "first"), here)
-    old = here.node.incoming.link_of(TWO)
+    old = here.node.inbound.link_of(TWO)
     first.hang_up()
     greet(node(2, "second"), here)
     old.receive(framed(encode_frame(Frame(beat=99))))
-    assert here.node.incoming.link_of(TWO).beat == 0
+    assert here.node.inbound.link_of(TWO).beat == 0
 
 
 def test_the_same_life_may_link_anew_at_once(fleet: Fleet) -> None:
@@ -198,7 +200,7 @@ def test_the_same_life_may_link_anew_at_once(fleet: Fleet) -> None:
 
 def test_a_second_copy_sends_no_snapshot(fleet: Fleet) -> None:
     here = fleet[1]
-    here.node.receive_snapshot = lambda session, peer: pytest.fail("it was let in")
+    here.node.door.receive_snapshot = lambda session, peer: pytest.fail("it was let in")
     speak(greet(node(2, "first"), here))
     told = answer_of(greet(node(2, "second"), here, b"SNAPSHOT"))
     assert told == f"{REFUSED}node 2 runs twice: another process that is node 2 has a link to here"
@@ -434,7 +436,7 @@ def test_a_node_that_is_silent_for_two_seconds_is_told_of_once_and_not_reachable
     assert world.node.members.is_heard(TWO)
     pass_ticks(world, 3000)
     assert not world.node.members.is_heard(TWO)
-    assert [status.reachable for status in world.node.members.statuses()] == [True, False, True]
+    assert [status.reachable for status in member_statuses(world.node)] == [True, False, True]
     speak(second)
     pass_ticks(world, 1000, second)
     assert world.node.members.is_heard(TWO)
@@ -466,7 +468,7 @@ def test_an_older_version_is_greeted_and_let_in_until_all_know_better(fleet: Fle
 def test_who_is_not_understood_greets_as_an_older_version_does() -> None:
     fleet, caller = Fleet(), node(2, "first")
     caller.node.config.tables[:] = caller.node.config.tables[:1]
-    call = Call(NodeCaller(caller.node), NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
+    call = Call(caller.node.caller, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
     assert len(call.greeting()) == 8
     words = call.on_refused("ERR wrong number of arguments for 'redraft|peer' command")
     assert len(words) == 7
@@ -523,7 +525,7 @@ def test_without_a_secret_the_password_is_the_secret(
 def test_who_proves_nothing_is_not_let_in(fleet: Fleet) -> None:
     """It need not look at the proof that it is answered with."""
     client = fleet[1].connect()
-    words = Call(NodeCaller(node(2, "x").node), NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
+    words = Call(node(2, "x").node.caller, NodeId(1), b"FRAMES", b"n" * NONCE_BYTES)
     made_up = words.on_answered(ask(client, words.greeting()))
     made_up[3] = b"0" * 64
     assert "does not know the cluster's secret" in str(ask(client, made_up))

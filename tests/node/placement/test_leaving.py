@@ -7,6 +7,7 @@ from unittest import mock
 import pytest
 
 from redraft.ids import NodeId
+from redraft.node.status.members import member_statuses
 from support.fleet import RAFT_TICK_MS, Fleet, deaf, say
 from support.greeting import greet
 from support.newer import NEWER
@@ -58,7 +59,7 @@ def test_a_write_at_a_node_that_leaves_waits_for_a_slow_disk_as_at_any_other() -
     fleet[2].hold = True
     assert say(fleet, client, "INCR n") == []
     for _ in range(1500 // RAFT_TICK_MS):
-        for raft in (fleet[1].node.shard.raft, fleet[1].node.config.raft):
+        for raft in (fleet[1].node.sides[0].shard.raft, fleet[1].node.config.raft):
             raft.hear_pulse(NodeId(2), raft.term, NodeId(1))
         fleet.pass_time(RAFT_TICK_MS)
     fleet[2].release()
@@ -82,7 +83,7 @@ def test_a_node_that_is_behind_when_it_is_removed_hears_of_it() -> None:
 def test_a_removed_node_that_does_not_stop_is_no_member_for_long() -> None:
     fleet, _ = leave(WorldOfFew)
     wait_removed(fleet)
-    assert [member.id for member in fleet[1].node.members.statuses()] == [1, 2]
+    assert [member.id for member in member_statuses(fleet[1].node)] == [1, 2]
     fleet.pass_time(5000)
     assert not fleet[1].node.config.raft.conf.has(THREE)
 

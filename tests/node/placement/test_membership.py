@@ -51,7 +51,7 @@ def test_a_follower_changes_the_table_and_the_groups_follow(fleet: Fleet) -> Non
     assert say(fleet, fleet[2].connect(), "REDRAFT REMOVE 3", wait_ms=2000) == b"OK"
     for node in (1, 2):
         assert nodes_known_to(fleet, node) == [1, 2]
-        assert fleet[node].node.shard.raft.conf.voters == (1, 2)
+        assert fleet[node].node.sides[0].shard.raft.conf.voters == (1, 2)
         assert fleet[node].node.config.raft.conf.voters == (1, 2)
     assert fleet[3].node.members.was_removed()
 
@@ -199,7 +199,7 @@ def test_nobody_is_struck_out_before_the_shard_s_leader_says_that_it_has_left(
     fleet[1].node.config.raft.transfer_leader(NodeId(2))
     fleet.pass_time(100)
     assert fleet[2].node.config.leads()
-    behind, of_all = fleet[2].node.shard, RaftNode.conf.fget
+    behind, of_all = fleet[2].node.sides[0].shard, RaftNode.conf.fget
     old = ConfState(voters=(NodeId(1), NodeId(2)))
     behind.applied = structs.replace(behind.applied, conf=old)
     with monkeypatch.context() as patched:
@@ -208,15 +208,15 @@ def test_nobody_is_struck_out_before_the_shard_s_leader_says_that_it_has_left(
         fleet[1].connect().ask("REDRAFT REMOVE 3")
         fleet.pass_time(3000)
         assert fleet[2].node.config.table.leaving() == {3: 0}
-        assert fleet[1].node.shard.raft.conf.voters == (1, 2, 3)
+        assert fleet[1].node.sides[0].shard.raft.conf.voters == (1, 2, 3)
     fleet.pass_time(3000)
     assert nodes_known_to(fleet, 2) == [1, 2]
-    assert fleet[1].node.shard.raft.conf.voters == (1, 2)
+    assert fleet[1].node.sides[0].shard.raft.conf.voters == (1, 2)
 
 
 def test_a_leader_whose_table_is_old_changes_no_members(fleet: Fleet) -> None:
     """It would put back what an earlier leader has done by a newer one, and who has left would vote again."""
-    shard = fleet[1].node.shard
+    shard = fleet[1].node.sides[0].shard
     newer = fleet[1].node.config.table.version + 2
     shard.applied = structs.replace(shard.applied, table_version=newer)
     client = fleet[1].connect()
@@ -232,9 +232,9 @@ def test_a_leader_whose_table_is_old_changes_no_members(fleet: Fleet) -> None:
 
 def test_every_replica_knows_by_which_table_the_members_were_changed_last(fleet: Fleet) -> None:
     before = fleet[1].node.config.table.version
-    assert fleet[1].node.shard.applied.table_version == 0
+    assert fleet[1].node.sides[0].shard.applied.table_version == 0
     say(fleet, fleet[1].connect(), "REDRAFT REMOVE 3", wait_ms=2000)
-    applied = [fleet[node].node.shard.applied for node in (1, 2)]
+    applied = [fleet[node].node.sides[0].shard.applied for node in (1, 2)]
     assert applied[0].table_version == applied[1].table_version == before + 1
 
 
@@ -253,7 +253,7 @@ def test_a_node_tells_what_it_knows_of_the_others_also_while_nobody_leads(fleet:
     client = fleet[3].connect()
     assert say(fleet, client, "SET k v") == b"OK"
     fleet.pass_time(1000)
-    last = fleet[3].node.shard.raft.last_index
+    last = fleet[3].node.sides[0].shard.raft.last_index
     fleet.kill(1)
     fleet.kill(2)
     fleet.pass_time(3000)
@@ -329,8 +329,8 @@ def test_a_leader_whose_table_is_old_makes_no_voter_of_a_node_that_was_removed(f
         fleet.settle()
         fleet.pass_time(2000)
         assert nodes_known_to(fleet, 1) == [1, 2, 3]
-        first.leadership.hand_over(first.shard.raft, behind.id)
+        first.sides[0].leadership.hand_over(first.sides[0].shard.raft, behind.id)
         fleet.pass_time(2000)
-        assert behind.shard.raft.leader is not None
+        assert behind.sides[0].shard.raft.leader is not None
         assert nodes_known_to(fleet, 2) == [1, 2, 3, 4]
-        assert behind.shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))
+        assert behind.sides[0].shard.raft.conf == ConfState(voters=(NodeId(1), NodeId(2), NodeId(3)))

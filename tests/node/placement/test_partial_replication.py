@@ -186,7 +186,10 @@ def test_reads_that_wait_at_a_node_which_lets_go_of_their_shard_are_answered_alt
     key = next(key for key in KEYS if place(fleet, key) == 1)
     assert say(fleet, fleet[4].connect(), f"SET {key} v") == [b"OK"]
     side = fleet[4].node.sides[1]
-    side.resting.patience_ticks, side.resting.many_awake = LEAST_IDLE_TICKS, 1  # as where a thousand are awake
+    side._node.resting.patience_ticks, side._node.resting.many_awake = (
+        LEAST_IDLE_TICKS,
+        1,
+    )  # as where a thousand are awake
     fleet[2].connect().ask("REDRAFT REPLICAS 2 3")
     readers: list[Client] = []
     while side.shard.is_held:
@@ -234,7 +237,7 @@ def test_who_has_forgotten_hears_from_who_left_that_there_is_another_to_be_heard
     fleet.cut(3)
     assert move(fleet, 1, 1, 3, 4) == b"OK"
     run(fleet, 1000)
-    assert fleet[2].node.shard.raft.conf.is_unknown
+    assert fleet[2].node.sides[0].shard.raft.conf.is_unknown
     assert say(fleet, fleet[1].connect(), f"SET {key} v") == [b"OK"]
     fleet.kill(1)
     fleet.kill(4)
@@ -242,7 +245,7 @@ def test_who_has_forgotten_hears_from_who_left_that_there_is_another_to_be_heard
     fleet.heal()
     fleet.start(1)
     run(fleet, 30_000)
-    assert not any(fleet[node].node.serves for node in (1, 2, 3))
+    assert not any(fleet[node].node.sides[0].serves for node in (1, 2, 3))
     fleet.start(4)
     run(fleet, 10_000)
     assert say(fleet, fleet[4].connect(), f"GET {key}") == [b"v"]
@@ -326,7 +329,7 @@ def test_who_had_forgotten_something_when_it_let_go_waits_for_the_others_when_it
     assert move(fleet, 1, 1, 2, 4) == b"OK"
     run(fleet, 1000)
     for _ in range(2):
-        raft = fleet[3].node.shard.raft
+        raft = fleet[3].node.sides[0].shard.raft
         assert raft.conf.is_unknown
         assert raft.forgetful
         assert fleet[3].node.memory.status() == ""
@@ -337,7 +340,7 @@ def test_who_had_forgotten_something_when_it_let_go_waits_for_the_others_when_it
     fleet.heal()
     assert move(fleet, 1, 1, 2, 3) == b"OK"
     run(fleet, 1000)
-    assert not fleet[3].node.shard.raft.forgetful
+    assert not fleet[3].node.sides[0].shard.raft.forgetful
     assert say(fleet, fleet[3].connect(), f"GET {key}") == [b"v"]
 
 
@@ -614,9 +617,9 @@ def test_what_cannot_be_is_refused(fleet: Fleet, words: str, error: str) -> None
 
 def test_nobody_hands_over_to_who_is_to_be_taken_out(fleet: Fleet) -> None:
     node = fleet[1].node
-    assert [heir for _, heir in node.leadership.heirs(node.shard.raft)] == [2]
+    assert [heir for _, heir in node.sides[0].leadership.heirs(node.sides[0].shard.raft)] == [2]
     node.config.tables.append(node.config.table.after(Place(FIRST_SHARD_GROUP, (NodeId(1), NodeId(3)))))
-    assert node.leadership.heirs(node.shard.raft) == []
+    assert node.sides[0].leadership.heirs(node.sides[0].shard.raft) == []
 
 
 def test_a_pipeline_leaves_for_all_of_its_shards_in_one_tick(fleet: Fleet) -> None:
@@ -852,19 +855,23 @@ def test_a_new_leader_looks_again_at_a_write_that_it_took_before_it_had_applied_
     """The third node's map has the slot at its new shard already, so the seal changes nothing in that map."""
     fleet = fleet_of_four()
     key, heir = next(key for key in KEYS if place(fleet, key) == 0), fleet[3].node
-    slot, log = key_slot(key.encode()), heir.shard.raft._log
+    slot, log = key_slot(key.encode()), heir.sides[0].shard.raft._log
     with (
         mock.patch.object(log, "take_committed", return_value=[]),
         mock.patch.object(log, "has_output", log.has_unstable),
     ):
         fleet[1].node.changes.ask(MoveSlots(((slot, slot),), GroupId(2)), lambda _: None)
         run(fleet, 10 * RAFT_TICK_MS)
-        fleet[1].node.leadership.hand_over(fleet[1].node.shard.raft, heir.id)
+        fleet[1].node.sides[0].leadership.hand_over(fleet[1].node.sides[0].shard.raft, heir.id)
         fleet.settle()
-        assert (heir.shard.raft.leader_id, heir.serves, heir.slot_map.places[slot]) == (heir.id, False, 1)
+        assert (heir.sides[0].shard.raft.leader_id, heir.sides[0].serves, heir.slot_map.places[slot]) == (
+            heir.id,
+            False,
+            1,
+        )
         by_old_map = Request(99, 1, 0, 2, pack((b"SET", key.encode(), b"v")), epoch=1)
         heir.incoming.receive_frame(NodeId(2), Frame(requests=[by_old_map]))
-        assert heir.forwarding.held
+        assert heir.sides[0].forwarding.held
     run(fleet, 2 * RAFT_TICK_MS)
     assert say(fleet, fleet[1].connect(), f"GET {key}") == [b"v"]
 
@@ -878,9 +885,9 @@ def test_a_leader_whose_table_has_one_shard_still_takes_no_write_for_slots_that_
         fleet[1].connect().ask("REDRAFT SPLIT 1")
         run(fleet, 3000)
         assert fleet[1].node.slot_map.places[key_slot(key.encode())] == 1
-        fleet[1].node.leadership.hand_over(fleet[1].node.shard.raft, behind.id)
+        fleet[1].node.sides[0].leadership.hand_over(fleet[1].node.sides[0].shard.raft, behind.id)
         run(fleet, 2 * RAFT_TICK_MS)
-        assert behind.serves
+        assert behind.sides[0].serves
         client = fleet[3].connect()
         client.ask(f"SET {key} v")
         fleet.settle()
@@ -929,14 +936,14 @@ def test_who_has_forgotten_hears_who_took_the_place_of_a_node_that_has_left_the_
     fleet = Fleet(5, world=WorldOfThree, heartbeat_interval=RAFT_TICK_MS, auto_rebalance=False)
     fleet.elect()
     run(fleet, 4000)
-    assert fleet[1].node.shard.raft.conf.voters == (1, 2, 3)
+    assert fleet[1].node.sides[0].shard.raft.conf.voters == (1, 2, 3)
     put_back = fleet[1].copy()
     fleet.kill(3)
     client = fleet[1].connect()
     client.ask("REDRAFT REMOVE 2")
     assert answers(fleet, client) == [b"OK"]
     fleet.kill(2)
-    (successor,) = {*fleet[1].node.shard.raft.conf.voters} - {1, 3}
+    (successor,) = {*fleet[1].node.sides[0].shard.raft.conf.voters} - {1, 3}
     key = next(key for key in KEYS if place(fleet, key) == 0)
     client.ask(f"SET {key} v")
     assert answers(fleet, client) == [b"OK"]
@@ -946,7 +953,7 @@ def test_who_has_forgotten_hears_who_took_the_place_of_a_node_that_has_left_the_
     fleet.start(3)
     fleet.start(1)
     run(fleet, 8000)
-    assert [fleet[node].node.shard.raft.leader for node in (1, 3)] == [None, None]
+    assert [fleet[node].node.sides[0].shard.raft.leader for node in (1, 3)] == [None, None]
     fleet.start(successor)
     run(fleet, 8000)
     client = fleet[1].connect()

@@ -25,7 +25,7 @@ def test_a_push_serves_who_waits_and_keeps_nothing(world: World, client: Client)
     assert client("RPUSH list a") == 1
     assert waiting.replies() == [[b"list", b"a"]]
     assert client("EXISTS list") == 0
-    assert world.node.shard.keyspace.waiters.by_token == {}
+    assert world.node.sides[0].shard.keyspace.waiters.by_token == {}
 
 
 def test_those_who_wait_are_served_in_order_of_arrival(world: World, client: Client) -> None:
@@ -38,7 +38,7 @@ def test_those_who_wait_are_served_in_order_of_arrival(world: World, client: Cli
 
 def test_a_wait_and_the_push_may_be_in_one_entry(world: World) -> None:
     first, second, pusher = world.connect(), world.connect(), world.connect()
-    before = world.node.shard.raft.last_index
+    before = world.node.sides[0].shard.raft.last_index
     second.ask("BLPOP list 0")
     first.ask("BLPOP list 0")
     pusher.ask("RPUSH list a", "LPUSH list b", "LLEN list")
@@ -46,7 +46,7 @@ def test_a_wait_and_the_push_may_be_in_one_entry(world: World) -> None:
     assert second.replies() == [[b"list", b"a"]]
     assert first.replies() == [[b"list", b"b"]]
     assert pusher.replies() == [1, 1, 0]
-    assert world.node.shard.raft.last_index == before + 1
+    assert world.node.sides[0].shard.raft.last_index == before + 1
 
 
 def test_a_transaction_is_over_before_anybody_is_served(world: World, client: Client) -> None:
@@ -239,7 +239,7 @@ def test_a_client_that_is_gone_takes_nothing(world: World, client: Client) -> No
     assert client(f"CLIENT KILL ID {killed.id}") == 1
     client("RPUSH list a")
     assert behind.replies() == [[b"list", b"a"]]
-    assert world.node.shard.keyspace.waiters.by_token == {}
+    assert world.node.sides[0].shard.keyspace.waiters.by_token == {}
 
 
 def test_a_client_that_goes_while_its_wait_is_on_its_way_takes_nothing(world: World, client: Client) -> None:
@@ -253,8 +253,8 @@ def test_a_client_that_goes_while_its_wait_is_on_its_way_takes_nothing(world: Wo
     world.release()
     world.settle()
     assert client.replies() == [1, 1]
-    assert world.node.shard.keyspace.waiters.by_token == {}
-    assert len(world.node.blocking) == 0
+    assert world.node.sides[0].shard.keyspace.waiters.by_token == {}
+    assert len(world.node.sides[0].blocking) == 0
 
 
 def test_waits_end_with_the_life_of_the_node(world: World) -> None:
@@ -318,9 +318,9 @@ def test_a_watched_key_that_a_blocked_move_changes_spoils_the_transaction(world:
 
 def test_a_reader_that_waits_takes_nothing_and_all_are_served(world: World, client: Client) -> None:
     client("XADD s 1-1 f v")
-    before = world.node.shard.raft.last_index
+    before = world.node.sides[0].shard.raft.last_index
     readers = [blocked(world, "XREAD BLOCK 0 STREAMS s $") for _ in range(3)]
-    assert world.node.shard.raft.last_index == before, "a reader is no business of the log"
+    assert world.node.sides[0].shard.raft.last_index == before, "a reader is no business of the log"
     client("XADD s 1-2 f w")
     assert [each.replies() for each in readers] == [[[[b"s", [[b"1-2", [b"f", b"w"]]]]]]] * 3
 
@@ -390,7 +390,7 @@ def test_a_reader_s_wait_ends_with_its_time_or_its_client(world: World, client: 
     world.advance(100)
     world.settle()
     assert timed.replies() == [None]
-    assert world.node.shard.keyspace.waiters.by_token == {}
+    assert world.node.sides[0].shard.keyspace.waiters.by_token == {}
 
 
 def test_what_does_not_wait_goes_with_the_others(world: World) -> None:

@@ -232,14 +232,14 @@ def test_replicas_agree_and_a_new_leader_goes_on(policy: str) -> None:
                 client.ask(*(f"SET {number} {'x' * 100} EX 1000" for number in numbers), f"GET {numbers[0]}")
             fleet.settle()
         fleet.pass_time(100)
-        keyspaces = [fleet[node].node.shard.keyspace for node in (1, 2, 3)]
+        keyspaces = [fleet[node].node.sides[0].shard.keyspace for node in (1, 2, 3)]
         held = [[sorted(segment.items()) for segment in each.databases[0].segments] for each in keyspaces]
         assert held[0] == held[1]
         assert held[1] == held[2]
         assert LIMIT * 0.8 < keyspaces[0].memory_bytes() <= LIMIT
-        assert fleet[leader].node.evictor.evicted_keys > 100
+        assert fleet[leader].node.sides[0].evictor.evicted_keys > 100
         if leader == 1:
-            fleet[1].node.leadership.hand_over(fleet[1].node.shard.raft, NodeId(2))
+            fleet[1].node.sides[0].leadership.hand_over(fleet[1].node.sides[0].shard.raft, NodeId(2))
             fleet.pass_time(100)
             assert fleet.leader() == 2
 
@@ -269,7 +269,7 @@ def test_a_tick_does_not_evict_all_that_a_lower_limit_asks_for() -> None:
     keys = [3000]
     while world.wants_tick() or keys[-1] == 3000:
         world.tick()
-        keys.append(len(world.node.shard.keyspace.databases[0]))
+        keys.append(len(world.node.sides[0].shard.keyspace.databases[0]))
     assert keys[-1] < 800
     assert max(before - now for before, now in pairwise(keys)) <= 500
 
@@ -303,7 +303,7 @@ def test_where_only_receipts_are_left_memory_is_full_and_the_node_rests(policy: 
 def test_a_tick_does_not_evict_all_that_a_large_value_asks_for(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("redraft.node.replica.eviction.GROWN_NS", 2_000_000)
     world = World(maxmemory_policy="allkeys-lru")
-    client, database = world.connect(), world.node.shard.keyspace.databases[0]
+    client, database = world.connect(), world.node.sides[0].shard.keyspace.databases[0]
     fill(client, 7000)
     limit = used(client)
     client.pipeline(f"CONFIG SET maxmemory {limit}", "SET a 1")

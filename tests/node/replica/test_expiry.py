@@ -95,11 +95,11 @@ def test_many_due_keys_are_removed_in_slices_one_after_the_other(world: World, c
     sizes = []
     for _ in range(3):
         world.tick()
-        sizes.append(len(world.node.shard.keyspace.databases[0]))
+        sizes.append(len(world.node.sides[0].shard.keyspace.databases[0]))
     assert sizes == [count - MOST_KEYS, count - 2 * MOST_KEYS, 100], "what one slice holds has time"
     assert not world.wants_tick()
     world.advance(INTERVAL_MS)
-    assert len(world.node.shard.keyspace.databases[0]) == 0
+    assert len(world.node.sides[0].shard.keyspace.databases[0]) == 0
 
 
 def test_slices_are_smaller_where_they_take_long(world: World, client: Client) -> None:
@@ -109,9 +109,9 @@ def test_slices_are_smaller_where_they_take_long(world: World, client: Client) -
     command = world.node.table.find(b"redraft|reap")
     sizes = []
     for took_ns in (SLICE_NS, 2 * SLICE_NS, 100 * SLICE_NS):
-        before = len(world.node.shard.keyspace.databases[0])
+        before = len(world.node.sides[0].shard.keyspace.databases[0])
         world.tick()
-        sizes.append(before - len(world.node.shard.keyspace.databases[0]))
+        sizes.append(before - len(world.node.sides[0].shard.keyspace.databases[0]))
         command.nanoseconds += took_ns
     assert sizes == [MOST_KEYS, MOST_KEYS, MOST_KEYS // 2]
     world.tick()
@@ -126,7 +126,7 @@ def test_keys_are_removed_at_the_pace_at_which_they_fall_due(world: World, clien
         client.send(b"".join(b"SET %d:%d 1 PX 100\r\n" % (millisecond, number) for number in range(60)))
         world.advance(1)
         world.settle()
-        sizes.append(len(world.node.shard.keyspace.databases[0]))
+        sizes.append(len(world.node.sides[0].shard.keyspace.databases[0]))
     check()
     assert max(sizes) < 6000 + MOST_KEYS
 
@@ -141,7 +141,7 @@ def test_keys_are_removed_at_that_pace_too_where_more_come_in_a_tick_than_a_slic
         client.send(b"".join(b"SET %d:%d 1 PX 100\r\n" % (number, key) for key in range(2000)))
         world.clock.ns += 20_000_000
         world.tick()
-        sizes.append(len(world.node.shard.keyspace.databases[0]))
+        sizes.append(len(world.node.sides[0].shard.keyspace.databases[0]))
     check()
     assert max(sizes) < 15_000
 
@@ -158,10 +158,10 @@ def test_a_slice_follows_when_the_last_one_is_applied(world: World, client: Clie
 
 def test_nothing_is_proposed_while_nothing_is_due(world: World, client: Client) -> None:
     client("SET a 1 PX 1000")
-    before = world.node.shard.raft.last_index
+    before = world.node.sides[0].shard.raft.last_index
     for _ in range(99):
         world.advance(10)
-    assert world.node.shard.raft.last_index == before
+    assert world.node.sides[0].shard.raft.last_index == before
 
 
 def test_a_restart_removes_what_became_due_meanwhile(world: World, client: Client) -> None:

@@ -50,7 +50,7 @@ def test_a_snapshot_in_the_older_form_is_taken_and_written_anew_in_the_newer_one
     assert fleet[1].log.first_index() > 1
     fleet.start(3)
     fleet.pass_time(1000)
-    taken = fleet[3].node.shard.keyspace
+    taken = fleet[3].node.sides[0].shard.keyspace
     assert (len(taken.databases[0]), taken.has_slots) == (101, False)
     fleet[1].node.table.allow(NEWEST)
     assert digest(fleet, 3) == digest(fleet, 2) == digest(fleet, 1)
@@ -64,11 +64,11 @@ def test_a_snapshot_in_the_older_form_is_taken_and_written_anew_in_the_newer_one
 def brought(fleet: Fleet, node: int) -> Frame:
     """A snapshot is at a node, and the leader says that it shall be installed."""
     world = fleet[node]
-    term = world.node.shard.raft.term
-    meta = SnapshotMeta(Index(world.node.shard.applied.index + 1000), term, ConfState(voters=VOTERS))
-    world.node.prepared_snapshot = meta.index
+    term = world.node.sides[0].shard.raft.term
+    meta = SnapshotMeta(Index(world.node.sides[0].shard.applied.index + 1000), term, ConfState(voters=VOTERS))
+    world.node.sides[0].prepared_snapshot = meta.index
     message = InstallSnapshot(NodeId(1), NodeId(node), Term(term), meta, 0)
-    return Frame(raft=[(world.node.shard.group, message)])
+    return Frame(raft=[(world.node.sides[0].shard.group, message)])
 
 
 @pytest.mark.parametrize("command", ["BGSAVE", "REDRAFT DIGEST"])
@@ -83,11 +83,11 @@ def test_no_snapshot_is_installed_while_a_thread_works_on_the_image(fleet: Fleet
     assert world.jobs
     frame = brought(fleet, 2)
     world.node.incoming.receive_frame(NodeId(1), frame)
-    assert not world.node.shard.raft.installs
+    assert not world.node.sides[0].shard.raft.installs
     while world.jobs:
         world.run_jobs()
     world.node.incoming.receive_frame(NodeId(1), frame)
-    assert world.node.shard.raft.installs
+    assert world.node.sides[0].shard.raft.installs
 
 
 def test_nothing_begins_to_use_the_image_when_a_snapshot_is_about_to_take_its_place(fleet: Fleet) -> None:
@@ -95,10 +95,10 @@ def test_nothing_begins_to_use_the_image_when_a_snapshot_is_about_to_take_its_pl
     fleet.pass_time(1000)
     world = fleet[2]
     world.node.incoming.receive_frame(NodeId(1), brought(fleet, 2))
-    world.node.flusher.request()
+    world.node.sides[0].flusher.request()
     world.node.end_tick(idle=True)
-    assert world.node.flusher.writer is None
-    assert not world.node.flusher.uses_image()
+    assert world.node.sides[0].flusher.writer is None
+    assert not world.node.sides[0].flusher.uses_image()
 
 
 def test_who_has_a_snapshot_says_so_again(fleet: Fleet) -> None:
@@ -106,10 +106,10 @@ def test_who_has_a_snapshot_says_so_again(fleet: Fleet) -> None:
     fleet[1].connect().ask("SET k v")
     fleet.pass_time(1000)
     world = fleet[2]
-    raft = world.node.shard.raft
+    raft = world.node.sides[0].shard.raft
     meta = SnapshotMeta(raft.commit_index, raft.term, ConfState(voters=VOTERS))
     message = InstallSnapshot(NodeId(1), NodeId(2), raft.term, meta, 0)
-    world.node.incoming.receive_frame(NodeId(1), Frame(raft=[(world.node.shard.group, message)]))
+    world.node.incoming.receive_frame(NodeId(1), Frame(raft=[(world.node.sides[0].shard.group, message)]))
     world.settle()
     told = [message for _, data in world.frames for _, message in decode_frame(data).raft]
     assert [(type(each), each.index, each.rejected) for each in told if isinstance(each, AppendReply)] == [
@@ -123,17 +123,17 @@ def test_who_finds_its_image_damaged_gives_up_leading_and_makes_it_anew(fleet: F
     fleet.pass_time(1000)
     fleet[1].connect().ask("BGSAVE")
     fleet[1].finish()
-    storage = fleet[1].node.flusher._storage
+    storage = fleet[1].node.sides[0].flusher._storage
     assert isinstance(storage, DictStorage)
     storage.records.clear()
-    fleet[1].node.flusher.on_image_damaged(DamagedDataError("the data is damaged"))
+    fleet[1].node.sides[0].flusher.on_image_damaged(DamagedDataError("the data is damaged"))
     fleet.pass_time(1000)
     fleet[1].finish()
-    assert fleet[1].node.shard.raft.leader is None
-    assert fleet[1].node.shard.raft.leader_id in (2, 3)
+    assert fleet[1].node.sides[0].shard.raft.leader is None
+    assert fleet[1].node.sides[0].shard.raft.leader_id in (2, 3)
     assert fleet[1].node.config.raft.leader is None
     assert len(storage.records) == 2
-    assert not fleet[1].node.flusher.makes_anew
+    assert not fleet[1].node.sides[0].flusher.makes_anew
 
 
 def test_who_finds_its_log_damaged_gives_up_leading(fleet: Fleet) -> None:
@@ -149,12 +149,12 @@ def test_who_asked_for_a_flush_is_answered_though_a_snapshot_broke_off_the_one_b
     world, leader = fleet[2], fleet[1]
     leader.connect().ask(*(f"SET key{number} v" for number in range(1000)))
     fleet.pass_time(1000)
-    leader.node.flusher.request()
+    leader.node.sides[0].flusher.request()
     leader.finish()
     world.clock.look_ns = 500_000
     world.node.flush()
     world.tick()
-    assert world.node.flusher.phase is Phase.WRITING
+    assert world.node.sides[0].flusher.phase is Phase.WRITING
     client = world.connect()
     client.ask("SAVE")
     world.tick()
@@ -162,7 +162,7 @@ def test_who_asked_for_a_flush_is_answered_though_a_snapshot_broke_off_the_one_b
     assert leader.image.point is not None
     applied = leader.image.point.applied
     world.image.prepared = (leader.image.records, leader.image.point)
-    world.node.flusher.install(SnapshotMeta(applied.index, applied.term, applied.conf))
+    world.node.sides[0].flusher.install(SnapshotMeta(applied.index, applied.term, applied.conf))
     world.finish()
     assert client.replies() == [b"OK"]
 
@@ -176,10 +176,10 @@ def test_a_snapshot_that_another_has_taken_the_place_of_is_brought_again() -> No
     say(fleet, fleet[1].connect(), "SET k 2")
     digest(fleet, 1)
     fleet.start(3)
-    while fleet[3].node.prepared_snapshot is None:
+    while fleet[3].node.sides[0].prepared_snapshot is None:
         fleet.tick_all()
         fleet[1].advance(10)
         fleet[1].node.raft_tick()
-    fleet[3].node.prepared_snapshot = Index(1)
+    fleet[3].node.sides[0].prepared_snapshot = Index(1)
     fleet.pass_time(2000)
     assert say(fleet, fleet[3].connect(), "READONLY", "GET k") == [b"OK", b"2"]

@@ -16,7 +16,7 @@ UNBLOCKED = ReplyError("UNBLOCKED client unblocked via CLIENT UNBLOCK")
 
 def hand_over(fleet: Fleet, to: int) -> None:
     """A planned change of the leader: nobody is cut off."""
-    fleet[fleet.leader()].node.shard.raft.transfer_leader(fleet[to].node.id)
+    fleet[fleet.leader()].node.sides[0].shard.raft.transfer_leader(fleet[to].node.id)
     fleet.pass_time(150)
     assert fleet.leader() == to
 
@@ -32,7 +32,7 @@ def reasons(fleet: Fleet, node: int) -> list[tuple[int, str]]:
 
 
 def test_nodes_remember_why_another_one_leads(fleet: Fleet) -> None:
-    fleet[1].node.leadership.hand_over(fleet[1].node.shard.raft, fleet[2].node.id)
+    fleet[1].node.sides[0].leadership.hand_over(fleet[1].node.sides[0].shard.raft, fleet[2].node.id)
     fleet.pass_time(150)
     assert reasons(fleet, 1) == [(2, "node 1 handed it over"), (1, "no other was known")]
     assert reasons(fleet, 3)[0] == (2, "node 1 gave it up, or others did not hear it")
@@ -126,13 +126,13 @@ def test_exec_that_meets_a_leader_which_has_just_stepped_down_fails(fleet: Fleet
     """The watch was there; nobody else may execute the transaction without it."""
     client = fleet[3].connect()
     say(fleet, client, "WATCH k", "MULTI", "SET k v")
-    fleet[1].node.shard.raft.transfer_leader(fleet[2].node.id)
+    fleet[1].node.sides[0].shard.raft.transfer_leader(fleet[2].node.id)
     late = []
     for _ in range(20):
         late += [frame for frame in fleet.frames if frame[1] == 3]
         fleet.frames = [frame for frame in fleet.frames if frame[1] != 3]
         fleet.tick_all()
-    assert fleet[2].node.shard.raft.leader is not None
+    assert fleet[2].node.sides[0].shard.raft.leader is not None
     client.ask("EXEC")
     fleet.tick_all()
     fleet.tick_all()
@@ -354,9 +354,9 @@ def test_a_wait_of_which_nothing_is_heard_is_of_unknown_outcome(fleet: Fleet) ->
 def test_a_leader_takes_a_wait_only_in_the_term_that_the_clients_node_knows(fleet: Fleet) -> None:
     """Later the waits of that term are over, says the log, and the client's node would not look for this one."""
     node = fleet[1].node
-    for term, refused in ((node.shard.raft.term + 1, True), (node.shard.raft.term, False)):
+    for term, refused in ((node.sides[0].shard.raft.term + 1, True), (node.sides[0].shard.raft.term, False)):
         commands = pack((b"BLPOP", b"l", b"0"))
-        node.guests.on_request(fleet[3].node.id, Request(7, term, 0, 2, commands, token=9, term=term))
+        node.sides[0].guests.on_request(fleet[3].node.id, Request(7, term, 0, 2, commands, token=9, term=term))
         fleet[1].tick()
         answers = [answer for _, data in fleet[1].frames for answer in decode_frame(data).answers]
         assert [answer.refused for answer in answers] == [True] * refused
@@ -396,11 +396,11 @@ def test_a_stream_reader_of_another_node_waits_there_whoever_leads(fleet: Fleet)
 def test_a_stream_reader_does_not_ask_a_deposed_leader_again_and_again(fleet: Fleet) -> None:
     """The third node does not hear of the change. If it asked at each refusal, the nodes would never come to rest."""
     client = fleet[3].connect()
-    with deaf(fleet[3].node.shard.raft):
+    with deaf(fleet[3].node.sides[0].shard.raft):
         hand_over(fleet, 2)
         assert say(fleet, client, "XREAD BLOCK 0 STREAMS s 0") == []
         fleet.pass_time(2 * RAFT_TICK_MS)
-        assert fleet[3].node.shard.raft.leader_id == 1
+        assert fleet[3].node.sides[0].shard.raft.leader_id == 1
     say(fleet, fleet[2].connect(), "XADD s 1-1 a 1")
     fleet.pass_time(2 * RAFT_TICK_MS)
     assert client.replies() == [[[b"s", [[b"1-1", [b"a", b"1"]]]]]]
@@ -410,8 +410,8 @@ def test_a_stream_reader_of_a_node_that_gets_a_snapshot_misses_nothing(fleet: Fl
     client, writer = fleet[3].connect(), fleet[1].connect()
     say(fleet, writer, "XADD s 1-1 a 1")
     assert say(fleet, client, "XREAD BLOCK 0 STREAMS s $") == []
-    fleet[3].node.blocking.begin_reads_again()
-    assert len(fleet[3].node.shard.keyspace.waiters) == 0
+    fleet[3].node.sides[0].blocking.begin_reads_again()
+    assert len(fleet[3].node.sides[0].shard.keyspace.waiters) == 0
     say(fleet, writer, "XADD s 2-1 b 2")
     assert client.replies() == [[[b"s", [[b"2-1", [b"b", b"2"]]]]]]
 
@@ -475,7 +475,7 @@ def test_client_unblock_ends_a_wait_whose_leader_is_lost(
 def test_client_unblock_ends_a_wait_whose_leader_hands_over(fleet: Fleet) -> None:
     client, other = fleet[1].connect(), fleet[1].connect()
     say(fleet, client, "BLPOP l 0")
-    fleet[1].node.leadership.hand_over(fleet[1].node.shard.raft, fleet[2].node.id)
+    fleet[1].node.sides[0].leadership.hand_over(fleet[1].node.sides[0].shard.raft, fleet[2].node.id)
     assert say(fleet, other, f"CLIENT UNBLOCK {client.id}") == [1]
     fleet.pass_time(500)
     assert client.replies() == [None]
@@ -602,10 +602,10 @@ def test_a_node_that_was_removed_while_it_was_cut_off_disturbs_nobody(fleet: Fle
     outside.ask("REDRAFT REMOVE 3")
     fleet.pass_time(3000)
     assert outside.replies() == [b"OK"]
-    terms = [fleet[node].node.shard.raft.term for node in (1, 2)]
+    terms = [fleet[node].node.sides[0].shard.raft.term for node in (1, 2)]
     fleet.heal()
     fleet.pass_time(5000)
-    assert [fleet[node].node.shard.raft.term for node in (1, 2)] == terms
+    assert [fleet[node].node.sides[0].shard.raft.term for node in (1, 2)] == terms
     assert fleet.leader() == 1
     assert say(fleet, outside, "SET k v") == [b"OK"]
     inside.ask("GET k")

@@ -135,7 +135,7 @@ def test_a_node_where_nothing_is_chosen_tells_nothing(fleet: Fleet) -> None:
     say(fleet, fleet[1].connect(), "SET k 1")
     fleet.pass_time(100)
     assert (heard(deaf), heard(listener)) == ([], ["k set"])
-    assert fleet[2].node.shard.executor.witness is None
+    assert fleet[2].node.sides[0].shard.executor.witness is None
 
 
 def test_what_a_script_wrote_is_told_once_and_not_when_it_was_tried(monkeypatch: pytest.MonkeyPatch) -> None:

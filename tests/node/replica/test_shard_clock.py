@@ -33,7 +33,7 @@ def true_ms(fleet: Fleet) -> int:
 
 
 def state_ms(fleet: Fleet, node: int) -> int:
-    return fleet[node].node.clocks.now_ms()
+    return fleet[node].node.sides[0].clocks.now_ms()
 
 
 def last_stamp_ms(fleet: Fleet, node: int) -> int:
@@ -82,10 +82,10 @@ def test_who_leads_next_goes_on_where_the_last_leader_stood_whatever_its_own_clo
     settled.heal()
     settled.pass_time(100)
     settled.cut(1)
-    settled[2].node.shard.raft._promise.ticks = settled[3].node.shard.raft._promise.ticks = 0
-    settled[2].node.shard.raft.campaign()
+    settled[2].node.sides[0].shard.raft._promise.ticks = settled[3].node.sides[0].shard.raft._promise.ticks = 0
+    settled[2].node.sides[0].shard.raft.campaign()
     settled.settle()
-    assert settled[2].node.shard.raft.leader is not None
+    assert settled[2].node.sides[0].shard.raft.leader is not None
     again = settled[2].connect()
     assert one(settled, again, "PTTL k") == 4900, "no leap"
     settled.pass_time(200)
@@ -158,7 +158,7 @@ def test_time_is_drawn_to_what_a_majority_says_a_second_in_a_thousand(settled: F
     for node in (1, 2, 3):
         wall(settled, node, -10_000)
     settled.pass_time(20_000)
-    assert -14 <= leader.node.clocks.now_ms() - true_ms(settled) <= -8
+    assert -14 <= leader.node.sides[0].clocks.now_ms() - true_ms(settled) <= -8
 
 
 def test_a_time_that_is_drawn_back_never_goes_back(settled: Fleet) -> None:
@@ -191,7 +191,7 @@ def test_a_majority_of_four_is_three_and_what_lies_between_two_halves_is_let_be(
 
 
 def test_a_late_word_moves_no_time_and_one_that_is_ahead_does(settled: Fleet) -> None:
-    clocks = settled[2].node.clocks
+    clocks = settled[2].node.sides[0].clocks
     before = clocks.now_ms()
     word = settled[1].node.clock_word()
     clocks.on_leader_word(ClockWord(word.wall_ms - 3000, word.steady_ms - 3000, word.state_ms - 3000, epoch=word.epoch))
@@ -297,17 +297,17 @@ def test_who_sets_the_time_tells_of_it_with_its_first_entry(settled: Fleet) -> N
         settled.kill(node)
     for node in (1, 2, 3):
         settled.start(node)
-    while all(settled[node].node.shard.raft.leader is None for node in (1, 2, 3)):
+    while all(settled[node].node.sides[0].shard.raft.leader is None for node in (1, 2, 3)):
         settled.pass_time(RAFT_TICK_MS)
-    term = settled[1].node.shard.raft.term
-    assert [settled[node].node.clocks.epoch for node in (1, 2, 3)] == [term] * 3
+    term = settled[1].node.sides[0].shard.raft.term
+    assert [settled[node].node.sides[0].clocks.epoch for node in (1, 2, 3)] == [term] * 3
 
 
 def test_who_has_just_started_goes_by_those_who_know_of_the_last_leap(settled: Fleet) -> None:
     settled.kill(3)
     settled.cut(3)
     settled.start(3)
-    clocks = settled[3].node.clocks
+    clocks = settled[3].node.sides[0].clocks
     now_ms = true_ms(settled)
     for sender, word in (
         (1, ClockWord(now_ms, 0, now_ms + HOUR_MS, epoch=1)),
@@ -326,19 +326,19 @@ def test_what_may_have_been_said_long_ago_is_no_time_to_begin_with(settled: Flee
     settled.start(3)
     settled.cut(3)
     node, frame = settled[3].node, Frame(clocks=ClockWord(true_ms(settled), 0, true_ms(settled) + HOUR_MS, epoch=1))
-    node.clocks.state.is_set = False
+    node.sides[0].clocks.state.is_set = False
     link = IncomingLink(node, NodeId(1), "a process", 0, node.clock.monotonic_ns() - 7000 * MS)
-    node.incoming.accept(node.open_session("", ""), link)
+    node.inbound.accept(node.open_session("", ""), link)
     node.incoming.receive_frame(NodeId(1), frame)
-    assert not node.clocks.state.is_set
+    assert not node.sides[0].clocks.state.is_set
     link.alive_ns = node.clock.monotonic_ns() - 700 * MS
     node.incoming.receive_frame(NodeId(1), frame)
-    assert node.clocks.now_ms() == true_ms(settled) + HOUR_MS
+    assert node.sides[0].clocks.now_ms() == true_ms(settled) + HOUR_MS
 
 
 def test_a_leader_s_word_that_may_be_old_is_not_the_last_word_on_the_time(settled: Fleet) -> None:
     """A node that was held up reads what its leader said seconds ago, and then the leader is gone."""
-    clocks, word = settled[3].node.clocks, settled[1].node.clock_word()
+    clocks, word = settled[3].node.sides[0].clocks, settled[1].node.clock_word()
     old = ClockWord(word.wall_ms - 2400, word.steady_ms - 2400, word.state_ms - 2400, epoch=word.epoch)
     clocks.state.is_set = False
     clocks.on_leader_word(old, is_late=True)
@@ -390,7 +390,7 @@ def test_a_node_alone_follows_a_clock_that_was_set_forward_and_stays(world: Worl
 
 def test_with_nodes_of_a_version_that_tells_no_clocks_a_first_leader_goes_by_its_own(fleet: Fleet) -> None:
     fleet[1].clock.wall_ms += HOUR_MS
-    clocks = fleet[1].node.clocks
+    clocks = fleet[1].node.sides[0].clocks
     clocks.state.is_set = False
     for peer in (2, 3):
         fleet[1].node.wall_clocks.forget(fleet[peer].node.id)
@@ -400,7 +400,7 @@ def test_with_nodes_of_a_version_that_tells_no_clocks_a_first_leader_goes_by_its
     assert one(fleet, client, "PTTL k") == 1000
     clocks.state.raise_to((true_ms(fleet) + 2 * HOUR_MS) * MS, fleet[1].clock.ns)
     assert one(fleet, client, "SET n v") == b"OK"
-    fleet[2].node.shard.raft._promise.ticks = 0
+    fleet[2].node.sides[0].shard.raft._promise.ticks = 0
     assert state_ms(fleet, 2) >= true_ms(fleet) + 2 * HOUR_MS, "an earlier leader's entry is never undone"
 
 
@@ -441,7 +441,7 @@ def test_a_node_whose_clock_is_wrong_leads_while_nobody_else_can(settled: Fleet)
     settled.start(3)
     for _ in range(10):
         settled.pass_time(1000)
-        if settled[1].node.serves or settled[3].node.serves:
+        if settled[1].node.sides[0].serves or settled[3].node.sides[0].serves:
             break
     assert one(settled, settled[settled.leader()].connect(), "SET k v") == b"OK"
 
@@ -474,7 +474,7 @@ def test_a_lead_that_is_handed_to_a_node_with_a_wrong_clock_does_not_stay_there(
     wall(settled, 2, HOUR_MS)
     settled.pass_time(4000)
     assert one(settled, settled[1].connect(), "REDRAFT TRANSFER 2") == b"OK"
-    assert settled[2].node.shard.raft.leader is not None
+    assert settled[2].node.sides[0].shard.raft.leader is not None
     settled.pass_time(6000)
     assert settled.leader() != 2
 

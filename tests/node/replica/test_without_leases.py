@@ -23,7 +23,7 @@ def without_leases(world: type[SplitWorld] = WorldOfOne) -> Fleet:
     know_each_other(fleet)
     configure(fleet, f"max-clock-drift {fleet[1].settings.election_timeout}")
     fleet.pass_time(RAFT_TICK_MS)
-    assert not fleet[1].node.serves
+    assert not fleet[1].node.sides[0].serves
     return fleet
 
 
@@ -53,7 +53,7 @@ def test_a_leader_without_a_lease_evicts() -> None:
     configure(fleet, "maxmemory 100000 maxmemory-policy allkeys-lru")
     fill(fleet)
     fleet.pass_time(500)
-    assert 50_000 < fleet[3].node.shard.keyspace.memory_bytes() <= 100_000
+    assert 50_000 < fleet[3].node.sides[0].shard.keyspace.memory_bytes() <= 100_000
 
 
 @pytest.mark.parametrize("node", [1, 2])
@@ -64,7 +64,7 @@ def test_a_leader_without_a_lease_refuses_writes_when_memory_is_full(node: int) 
     replies = say(fleet, client, *[f"SET {key} {'v' * 5000}" for key in KEYS])
     assert replies[0] == b"OK"
     assert str(replies[-1]).startswith("OOM")
-    assert fleet[3].node.shard.keyspace.memory_bytes() < 110_000
+    assert fleet[3].node.sides[0].shard.keyspace.memory_bytes() < 110_000
     assert "OOM" in str(say(fleet, client, "MULTI", "SET k v", "EXEC"))
     assert "OOM" in str(say(fleet, client, "EVAL return(redis.call('SET',KEYS[1],1)) 1 k"))
     assert say(fleet, client, f"DEL {' '.join(KEYS[:5])}", "SET k v") == [5, b"OK"]
@@ -128,7 +128,7 @@ def test_a_leader_without_a_lease_says_that_it_serves_while_a_majority_answers_i
     assert says_it_serves() == 1
     fleet.cut(1)
     fleet.pass_time(fleet[1].settings.election_timeout, paused=(1,))
-    assert fleet[1].node.governs
+    assert fleet[1].node.sides[0].governs
     assert says_it_serves() == 0
 
 
@@ -148,17 +148,17 @@ def test_a_leader_that_was_replaced_without_knowing_it_reads_nothing_and_removes
     fleet.pass_time(2500, paused=(1,))
     assert say(fleet, fleet[2].connect(), *[f"PERSIST {key}" for key in KEYS]) == [1] * len(KEYS)
     old = fleet[1]
-    last_index = old.node.shard.raft.status().last_index
+    last_index = old.node.sides[0].shard.raft.status().last_index
     reader, exporter = old.connect(), old.connect()
     reader.ask("GET key-0")
     exporter.ask("REDRAFT EXPORT 1")
     fleet.pass_time(3000, paused=(1,))
-    assert old.node.shard.raft.status().last_index > last_index, "it has proposed to delete the keys"
+    assert old.node.sides[0].shard.raft.status().last_index > last_index, "it has proposed to delete the keys"
     assert reader.replies() == []
     assert "another node leads" in str(exporter.replies())
     fleet.heal()
     fleet.pass_time(1000)
-    assert [world.node.shard.keyspace.database(0).size for world in fleet.worlds.values()] == [len(KEYS)] * 3
+    assert [world.node.sides[0].shard.keyspace.database(0).size for world in fleet.worlds.values()] == [len(KEYS)] * 3
 
 
 def test_a_leader_whose_lease_ran_out_while_it_was_paused_exports_nothing() -> None:

@@ -10,11 +10,11 @@ import pytest
 
 from redraft.ids import NodeId
 from redraft.node.forwarding.busy_responder import BusyResponder
-from redraft.node.peers.inbound import IncomingLink
 from redraft.node.scripts.busy_script import BUSY, FUNCTION_BUSY, KILLED, NOT_BUSY, UNKILLABLE
 from redraft.node.transport.framing import FrameError, framed
 from redraft.node.transport.outbox import Frame, Published, decode_frame, encode_frame
 from support.fleet import Fleet, say
+from support.links import frame_link
 from support.shards import fleet_of_four, know_each_other
 from support.world import Client
 
@@ -29,7 +29,7 @@ class Blocked:
         self._fleet, self._world = fleet, fleet[busy]
         node = self._world.node
         self._responder = BusyResponder(node.busy, node.peers, node.desk, node.table, node.clock_word)
-        self._links = {peer: IncomingLink(node, peer) for peer in fleet.worlds if peer != busy}
+        self._links = {peer: frame_link(node, peer) for peer in fleet.worlds if peer != busy}
 
     def run(self, call: tuple[Any, ...], meanwhile: Callable[[], list[str]]) -> tuple[str, list[str]]:
         """Return the script's reply, and the result of `meanwhile`."""
@@ -149,7 +149,7 @@ def published(message: bytes) -> bytes:
 
 
 def test_deferred_frames_are_processed_once_and_in_order(fleet: Fleet) -> None:
-    listener, link = fleet[2].connect(), IncomingLink(fleet[2].node, NodeId(1))
+    listener, link = fleet[2].connect(), frame_link(fleet[2].node, NodeId(1))
     say(fleet, listener, "SUBSCRIBE c")
     data = published(b"1") + published(b"2") + published(b"3")
     link.receive(data[:5])
@@ -163,7 +163,7 @@ def test_deferred_frames_are_processed_once_and_in_order(fleet: Fleet) -> None:
 @pytest.mark.parametrize("data", [published(b"x" * 600) * 2, framed(b"garbage")], ids=["too much", "corrupt"])
 def test_a_link_that_lost_frames_is_cut(fleet: Fleet, data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("redraft.node.peers.inbound.MAX_DEFERRED_BYTES", 1000)
-    link = IncomingLink(fleet[2].node, NodeId(1))
+    link = frame_link(fleet[2].node, NodeId(1))
     link.intercept(data, lambda frame: frame)
     with pytest.raises(FrameError):
         link.receive(b"")

@@ -240,7 +240,7 @@ def test_a_watch_may_end_while_a_script_takes_long(line: bytes) -> None:
     client, watcher = world.connect(), world.connect()
     watcher("WATCH k")
     busy, session = world.node.busy, watcher.session
-    busy.look = lambda: busy.receive(session, line) if line else world.node.desk.close(session)
+    busy.look = lambda: world.node.busy_input.receive(session, line) if line else world.node.desk.close(session)
     world.clock.look_ns = 1_000_000
     assert client("EVAL", "for i = 1, 1e5 do end return redis.call('INCR', 'k')", 0) == 1
     assert not session.watched
@@ -255,7 +255,7 @@ def test_what_ends_a_script_ends_no_library_that_is_loaded_later(end: str) -> No
     world = World(busy_reply_threshold=1)
     client, other = world.connect(), world.connect()
     world.clock.look_ns = 1_000_000
-    world.node.busy.look = lambda: world.node.busy.receive(other.session, b"SCRIPT KILL\r\n")
+    world.node.busy.look = lambda: world.node.busy_input.receive(other.session, b"SCRIPT KILL\r\n")
     client.send(hiredis.pack_command(("EVAL", "while true do end", 0)))
     world.settle()
     assert "SCRIPT KILL" in str(client.replies())
@@ -300,7 +300,7 @@ def test_nothing_is_done_of_a_script_during_which_a_client_stops_the_node() -> N
     world = World(busy_reply_threshold=1)
     client, other = world.connect(), world.connect()
     world.clock.look_ns = 1_000_000
-    world.node.busy.look = lambda: world.node.busy.receive(other.session, b"SHUTDOWN NOSAVE\r\n")
+    world.node.busy.look = lambda: world.node.busy_input.receive(other.session, b"SHUTDOWN NOSAVE\r\n")
     eval_long(client)
     world.settle()
     assert str(client.replies()[0]).startswith("CLUSTERDOWN ")

@@ -24,7 +24,7 @@ def test_libraries_are_listed_whatever_the_case_of_the_pattern(client: Client) -
 
 
 def test_functions_that_an_older_version_told_apart_by_case_stay(world: World, client: Client) -> None:
-    keyspace = world.node.shard.keyspace
+    keyspace = world.node.sides[0].shard.keyspace
     keyspace.library.functions = {"a": library("a", "Fo"), "b": library("b", "fo")}
     assert client("FUNCTION", "RESTORE", payloads.dump([library("c", "bar")])) == b"OK"
     assert client.pipeline("FCALL Fo 0", "FCALL fo 0") == [b"a", b"b"]

@@ -32,10 +32,10 @@ def test_a_tick_of_a_node_that_was_away_does_not_apply_all_that_it_missed() -> N
             world.clock.ns += RAFT_TICK_MS * 1_000_000
             world.node.raft_tick()
         fleet.tick_all()
-        has.append(len(behind.shard.keyspace.databases[0]))
+        has.append(len(behind.sides[0].shard.keyspace.databases[0]))
         if has[-1] == WRITES:
             break
-        assert behind.wants_tick() or not behind.shard.raft.has_ready()
+        assert behind.wants_tick() or not behind.sides[0].shard.raft.has_ready()
     assert has[-1] == WRITES
     assert max(later - now for now, later in pairwise(has)) <= 4
 
@@ -43,7 +43,7 @@ def test_a_tick_of_a_node_that_was_away_does_not_apply_all_that_it_missed() -> N
 def test_who_leads_next_applies_what_it_has_missed_over_many_ticks_as_well() -> None:
     """The others hear it meanwhile, and it takes commands when it has all."""
     fleet = without_the_third()
-    behind, raft = fleet[3].node, fleet[3].node.shard.raft
+    behind, raft = fleet[3].node, fleet[3].node.sides[0].shard.raft
     fleet[3].clock.look_ns = 5_000_000
     has, is_heir = [0], False
     for _ in range(200):
@@ -51,15 +51,15 @@ def test_who_leads_next_applies_what_it_has_missed_over_many_ticks_as_well() -> 
             world.clock.ns += RAFT_TICK_MS * 1_000_000
             world.node.raft_tick()
         fleet.tick_all()
-        has.append(len(behind.shard.keyspace.databases[0]))
-        if not is_heir and raft.log_end() == fleet[1].node.shard.raft.log_end():
+        has.append(len(behind.sides[0].shard.keyspace.databases[0]))
+        if not is_heir and raft.log_end() == fleet[1].node.sides[0].shard.raft.log_end():
             is_heir = True
-            fleet[1].node.leadership.hand_over(fleet[1].node.shard.raft, behind.id)
-        if behind.serves:
+            fleet[1].node.sides[0].leadership.hand_over(fleet[1].node.sides[0].shard.raft, behind.id)
+        if behind.sides[0].serves:
             break
     assert has[-1] == WRITES
     assert max(later - now for now, later in pairwise(has)) <= 4
-    assert raft.term == fleet[1].node.shard.raft.term == 2
+    assert raft.term == fleet[1].node.sides[0].shard.raft.term == 2
 
 
 def test_a_snapshot_may_wait_for_its_turn_for_minutes() -> None:
@@ -67,11 +67,11 @@ def test_a_snapshot_may_wait_for_its_turn_for_minutes() -> None:
     fleet = Fleet(log_retain_entries=0)
     fleet.elect()
     leader, client = fleet[1].node, fleet[1].connect()
-    term = leader.shard.raft.term
+    term = leader.sides[0].shard.raft.term
 
     def write_and_flush() -> None:
         say(fleet, client, "INCR n")
-        leader.flusher.run_to_end()
+        leader.sides[0].flusher.run_to_end()
 
     fleet.cut(3)
     write_and_flush()
@@ -79,9 +79,9 @@ def test_a_snapshot_may_wait_for_its_turn_for_minutes() -> None:
         fleet.heal()
         fleet.pass_time(120_000)
         write_and_flush()
-        assert leader.shard.raft._log.first_index > leader.shard.applied.index
-        assert set(leader.wanting_snapshot) == {3}
-        leader.wanting_snapshot.clear()
+        assert leader.sides[0].shard.raft._log.first_index > leader.sides[0].shard.applied.index
+        assert set(leader.sides[0].wanting_snapshot) == {3}
+        leader.sides[0].wanting_snapshot.clear()
     fleet.pass_time(5 * RAFT_TICK_MS)
-    assert fleet[3].node.shard.applied.index == leader.shard.applied.index
-    assert {world.node.shard.raft.term for world in fleet.worlds.values()} == {term}
+    assert fleet[3].node.sides[0].shard.applied.index == leader.sides[0].shard.applied.index
+    assert {world.node.sides[0].shard.raft.term for world in fleet.worlds.values()} == {term}

@@ -79,7 +79,7 @@ def test_what_has_expired_stays_counted_when_a_snapshot_is_installed(world: Worl
     world.advance(2)
     assert client("GET", "key") is None
     assert value(world, "redraft_shard_expired_keys_total", "1") == 1
-    world.node.shard.install(Keyspace(), world.node.shard.applied)
+    world.node.sides[0].shard.install(Keyspace(), world.node.sides[0].shard.applied)
     assert value(world, "redraft_shard_expired_keys_total", "1") == 1
 
 

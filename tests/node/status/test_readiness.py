@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from redraft.ids import Index
-from redraft.node.loop.shutdown import ShutdownRequest
+from redraft.node.base.state import ShutdownRequest
 from redraft.node.status.readiness import BEHIND_ENTRIES, why_not_ready
 from support.fleet import Fleet
 from support.world import World
@@ -11,7 +11,7 @@ from support.world import World
 
 def test_a_node_that_stops_is_not_ready(world: World) -> None:
     assert why_not_ready(world.node) == ""
-    world.node.shutdown_requested = ShutdownRequest(flush=True, session=None)
+    world.node.shutdown_requested = ShutdownRequest(flush=True)
     assert why_not_ready(world.node) == "the node is about to stop"
 
 
@@ -32,7 +32,7 @@ def test_a_node_is_ready_as_long_as_it_reaches_the_leader(fleet: Fleet) -> None:
 
 def test_a_node_that_is_far_behind_is_not_ready(fleet: Fleet) -> None:
     node = fleet[2].node
-    node.reads._leader_commit = Index(node.shard.applied.index + BEHIND_ENTRIES)
+    node.sides[0].reads._leader_commit = Index(node.sides[0].shard.applied.index + BEHIND_ENTRIES)
     assert why_not_ready(node) == ""
-    node.reads._leader_commit = Index(node.reads._leader_commit + 1)
+    node.sides[0].reads._leader_commit = Index(node.sides[0].reads._leader_commit + 1)
     assert why_not_ready(node) == f"shard 1 is behind by {BEHIND_ENTRIES + 1} entries"

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from redraft.ids import CONFIG_GROUP, FIRST_SHARD_GROUP, NodeId, Term
-from redraft.node.peers.inbound import PulseLink
 from redraft.node.transport.framing import FrameError, framed
 from redraft.node.transport.keepalive import MOST_SENDERS, WORDS, Belief, Board, Pulse, encode_pulse
 from support.fleet import RAFT_TICK_MS, Fleet
+from support.links import keepalive_link
 
 ELECTION_MS = 500
 ONE, TWO = NodeId(1), NodeId(2)
@@ -23,7 +23,7 @@ def leading() -> Fleet:
 
 def pulse(fleet: Fleet, progress: int, stalled_ms: int, *, receiving: bool = False) -> Pulse:
     """One of node 1's."""
-    raft = fleet[1].node.shard.raft
+    raft = fleet[1].node.sides[0].shard.raft
     belief = Belief(FIRST_SHARD_GROUP, raft.term, raft.leader_id)
     return Pulse(progress, stalled_ms, receiving, [belief])
 
@@ -34,7 +34,7 @@ def follows(fleet: Fleet, pulses: list[Pulse]) -> bool:
     for each in pulses:
         fleet.pass_time(RAFT_TICK_MS, paused=(1, 3))
         fleet[2].node.liveness.on_pulse(ONE, each)
-    return fleet[2].node.shard.raft.leader_id == ONE
+    return fleet[2].node.sides[0].shard.raft.leader_id == ONE
 
 
 def test_a_leader_that_is_held_up_is_excused() -> None:
@@ -74,7 +74,7 @@ def test_a_node_excuses_who_sends_it_a_large_frame_and_tells_that_node_so() -> N
     for _ in range(60):
         fleet.pass_time(RAFT_TICK_MS, paused=(1, 3))
         node.liveness.on_bytes(ONE)
-    assert node.shard.raft.leader_id == ONE
+    assert node.sides[0].shard.raft.leader_id == ONE
     now_ns = node.clock.monotonic_ns()
     assert node.liveness.board.pulse_for(ONE, now_ns).receiving
     assert not node.liveness.board.pulse_for(NodeId(3), now_ns).receiving
@@ -85,7 +85,7 @@ def test_a_follower_that_has_received_for_long_and_is_held_up_then_is_excused() 
     """It says nothing, since nothing comes but pieces of a large frame."""
     fleet = leading()
     fleet.cut(1)
-    raft = fleet[1].node.shard.raft
+    raft = fleet[1].node.sides[0].shard.raft
     belief = [Belief(FIRST_SHARD_GROUP, raft.term, ONE)]
     pulses = [Pulse(number, 0, receiving=True, beliefs=belief) for number in range(60)]
     pulses += [Pulse(60, 150, receiving=False, beliefs=belief) for _ in range(60)]
@@ -104,7 +104,7 @@ def test_a_board_says_who_leads_and_for_how_long_its_writer_is_held_up() -> None
     assert (fresh.excuses, fresh.beliefs) == (False, [])
     held_up = board.pulse_for(TWO, now_ns + 700 * MS)
     assert held_up.stalled_ms == 700
-    term = node.shard.raft.term
+    term = node.sides[0].shard.raft.term
     assert held_up.beliefs == [Belief(CONFIG_GROUP, term, ONE), Belief(FIRST_SHARD_GROUP, term, ONE)]
 
 
@@ -127,14 +127,14 @@ def test_a_board_tells_of_so_many_senders_and_no_more() -> None:
 
 
 def test_what_is_no_pulse_is_a_broken_frame() -> None:
-    link = PulseLink(leading()[2].node, ONE)
+    link = keepalive_link(leading()[2].node, ONE)
     whole = framed(encode_pulse(Pulse(1, 0, receiving=False, beliefs=[])))
     for byte in whole:
         link.receive(bytes([byte]))
     with pytest.raises(FrameError):
         link.receive(framed(b"\xc1"))
     with pytest.raises(FrameError):
-        PulseLink(leading()[2].node, ONE).receive(b"\xff\xff\xff\xff")
+        keepalive_link(leading()[2].node, ONE).receive(b"\xff\xff\xff\xff")
 
 
 def test_small_frames_that_come_in_pieces_keep_no_leader_whom_nobody_answers() -> None:
@@ -172,4 +172,4 @@ def test_a_frame_that_was_unfinished_when_a_link_ended_excuses_nothing_on_the_ne
         fleet[2].node.liveness.on_bytes(ONE)
         fleet[2].node.incoming.on_peer_lost(ONE)
         fleet.pass_time(200, paused=(1, 3))
-    assert fleet[2].node.shard.raft.leader_id != ONE
+    assert fleet[2].node.sides[0].shard.raft.leader_id != ONE

@@ -10,7 +10,6 @@ from msgspec import structs
 
 from redraft.ids import FIRST_SHARD_GROUP, GroupId, Index, NodeId, Term
 from redraft.keyspace.ownership import Ownership
-from redraft.node.peers.inbound import IncomingLink
 from redraft.node.transport.clock_messages import ClockWord
 from redraft.node.transport.framing import FrameError, framed
 from redraft.node.transport.outbox import Answer, Frame, Peers, Request, decode_frame, encode_frame
@@ -18,6 +17,7 @@ from redraft.raft.messages import Heartbeat
 from redraft.shard.entry import pack
 from redraft.slots import key_slot
 from support.fleet import Fleet
+from support.links import frame_link
 from support.shards import know_each_other
 
 
@@ -35,7 +35,7 @@ def real_frames(fleet: Fleet) -> list[bytes]:
 
 
 def test_the_fuzz_begins_with_frames_that_are_taken(fleet: Fleet) -> None:
-    link = IncomingLink(fleet[2].node, NodeId(1))
+    link = frame_link(fleet[2].node, NodeId(1))
     link.receive(b"".join(framed(msgspec.msgpack.encode(decode_frame(data))) for data in real_frames(fleet)))
     fleet.settle()
     assert fleet[2].connect()("PING") == b"PONG"
@@ -86,7 +86,7 @@ def test_a_frame_with_changed_or_missing_bytes_is_refused_or_is_another_frame(fl
     ids=["a frame of 4 GB", "no msgpack", "a message that is none", "nothing", "no text", "very deep"],
 )
 def test_a_link_that_carries_garbage_is_cut(fleet: Fleet, data: bytes) -> None:
-    link = IncomingLink(fleet[2].node, NodeId(1))
+    link = frame_link(fleet[2].node, NodeId(1))
     with pytest.raises(FrameError):
         link.receive(data)
     assert fleet[2].connect()("PING") == b"PONG"
@@ -102,12 +102,12 @@ def test_a_link_that_carries_garbage_is_cut(fleet: Fleet, data: bytes) -> None:
 )  # fmt: skip
 def test_a_request_that_holds_no_commands_cuts_the_link(fleet: Fleet, commands: bytes) -> None:
     """Nothing of it is executed, whatever it begins with."""
-    link = IncomingLink(fleet[1].node, NodeId(2))
-    applied = fleet[1].node.shard.applied.index
+    link = frame_link(fleet[1].node, NodeId(2))
+    applied = fleet[1].node.sides[0].shard.applied.index
     with pytest.raises(FrameError, match="does not hold commands"):
         link.receive(framed(msgspec.msgpack.encode(Frame(requests=[Request(1, 1, 0, 2, commands)]))))
     fleet.settle()
-    assert fleet[1].node.shard.applied.index == applied
+    assert fleet[1].node.sides[0].shard.applied.index == applied
     assert fleet[1].connect()("PING") == b"PONG"
 
 
@@ -115,7 +115,7 @@ def test_what_is_asked_of_a_shard_that_is_not_here_is_refused_and_the_link_stays
     leader, unknown = fleet[1].node, GroupId(7)
     commands = pack((b"SET", b"k", b"v"))
     asked = Frame(requests=[Request(9, 1, 0, 2, commands, group=unknown)], asks=[5], asked_groups=[unknown])
-    link = IncomingLink(leader, NodeId(2))
+    link = frame_link(leader, NodeId(2))
     link.receive(framed(encode_frame(asked)))
     link.receive(framed(encode_frame(Frame(raft=[(unknown, Heartbeat(NodeId(2), NodeId(1), Term(9), Index(0), 1))]))))
     told = [decode_frame(data) for peer, data in leader.take_frames() if peer == 2]
@@ -143,19 +143,19 @@ def test_a_message_for_a_shard_of_a_later_table_is_no_cause_for_a_warning(
 
 def test_what_an_older_version_asks_is_meant_for_the_first_shard(fleet: Fleet) -> None:
     leader = fleet[1].node
-    IncomingLink(leader, NodeId(2)).receive(framed(encode_frame(Frame(asks=[5]))))
+    frame_link(leader, NodeId(2)).receive(framed(encode_frame(Frame(asks=[5]))))
     told = [decode_frame(data) for peer, data in leader.take_frames() if peer == 2]
     assert [(answer.number, answer.refused) for frame in told for answer in frame.read_indexes] == [(5, False)]
 
 
 def test_who_asks_by_an_earlier_epoch_for_slots_that_have_left_is_refused_and_the_link_stays(fleet: Fleet) -> None:
     leader = fleet[1].node
-    leader.shard.keyspace.ownership = Ownership(((0, key_slot(b"k") - 1),), epoch=3)
+    leader.sides[0].shard.keyspace.ownership = Ownership(((0, key_slot(b"k") - 1),), epoch=3)
     table = leader.config.table
     shards = {group: structs.replace(record, epoch=3) for group, record in table.shards.items()}
     leader.config.tables.append(structs.replace(table, version=table.version + 1, shards=shards))
     leader.slot_map.refresh()
-    link = IncomingLink(leader, NodeId(2))
+    link = frame_link(leader, NodeId(2))
     commands = pack((b"SET", b"k", b"v"))
     for session, epoch in enumerate((2, 3, 0), 1):
         asked = Request(session, epoch, 0, 2, commands, epoch=epoch)

@@ -58,7 +58,8 @@ def test_of_a_node_of_which_only_messages_are_known_its_first_start_tells() -> N
 
 
 def test_what_is_kept_of_others_may_be_damaged(caplog: pytest.LogCaptureFixture) -> None:
-    memory = Memory(World().node)
+    node = World().node
+    memory = Memory(node, node.members, node.peers)
     memory.read(None, b'{"2": [tor')
     assert "cannot be read" in caplog.text
 

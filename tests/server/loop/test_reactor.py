@@ -16,8 +16,8 @@ import trio.testing
 
 from redraft.config.settings import Settings
 from redraft.ids import NodeId
+from redraft.node.base.state import ShutdownRequest
 from redraft.node.clients.session import Session
-from redraft.node.loop.shutdown import ShutdownRequest
 from redraft.node.shards.ready_loop import Persist
 from redraft.node.transport.framing import Frames
 from redraft.server.loop.reactor import (
@@ -181,8 +181,8 @@ async def test_what_was_proposed_before_the_end_is_answered(house: House) -> Non
         await first.send_all(b"SET a 1\r\n")
         await house.until(house.disk.waiting)
         await second.send_all(b"SET b 2\r\n")
-        await house.until(lambda: bool(house.world.node.shard.batch.items))
-        house.world.node.shutdown_requested = ShutdownRequest(flush=True, session=None)
+        await house.until(lambda: bool(house.world.node.sides[0].shard.batch.items))
+        house.world.node.shutdown_requested = ShutdownRequest(flush=True)
         house.reactor.stopping = True
         house.reactor.wake()
         looks = house.disk.looks
@@ -334,7 +334,7 @@ async def test_clients_are_not_read_while_too_much_waits_for_the_disk(house: Hou
 
     nursery.start_soon(send)
     await house.until(lambda: bool(house.reactor._paused))
-    held = sum(len(fragment) for batch in house.world.node.shard.unapplied() for fragment in batch.fragments)
+    held = sum(len(fragment) for batch in house.world.node.sides[0].shard.unapplied() for fragment in batch.fragments)
     assert held < 100_000_000
     house.disk.release()
     answered = len(await read(client, 21 * 5)) // 5
@@ -493,7 +493,7 @@ def test_raft_hears_that_time_has_passed_after_all_that_others_have_sent(house: 
         def close(self) -> None:
             pass
 
-    node.incoming.accept(connection.session, Listening())  # type: ignore[arg-type]
+    node.inbound.accept(connection.session, Listening())  # type: ignore[arg-type]
     there.sendall(b"x" * 100_000)
     node.raft_tick = lambda: heard.append(b"tick")  # type: ignore[method-assign]
     house.world.clock.ns = node.raft_clock.next_ns
@@ -541,8 +541,8 @@ class Exchange:
     def write(self, after_ns: int) -> None:
         """Have an entry made durable, some time after the last."""
         self._now_ns += after_ns
-        self._house.world.node.shard.raft.propose(Batch().encode(0, 0))
-        self._house.world.node.stir()
+        self._house.world.node.sides[0].shard.raft.propose(Batch().encode(0, 0))
+        self._house.world.node.sides[0].stir()
         self._house.reactor.tick([])
 
     def poll(self, seconds: float, most: int) -> list[tuple[int, int]]:

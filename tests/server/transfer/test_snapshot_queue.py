@@ -34,7 +34,9 @@ class Sender:
         self.failed: list[tuple[int, int]] = []
         self.under_way = self.most = 0
         self.sides = [self._side(group) for group in range(1, shards + 1)]
-        self.queue = SnapshotQueue(self._bring, lambda: None)
+        self.queue = SnapshotQueue(
+            SimpleNamespace(linked=lambda peer: peer not in self.unlinked), self._bring, lambda: None
+        )
 
     def _side(self, group: int) -> Any:
         followers = {peer: Progress(Index(1)) for peer in self.peers}
@@ -42,7 +44,6 @@ class Sender:
             progress.wait_for_snapshot()
         return SimpleNamespace(
             shard=SimpleNamespace(group=group, raft=SimpleNamespace(leader=SimpleNamespace(followers=followers))),
-            peers=SimpleNamespace(linked=lambda peer: peer not in self.unlinked),
             flusher=SimpleNamespace(needed_behind={}),
             sending_snapshots={},
             on_snapshot_failed=lambda peer: self.failed.append((group, peer)),

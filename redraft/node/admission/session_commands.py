@@ -1,0 +1,87 @@
+"""Executes session commands: those that concern the connection or the node and are not logged."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from redraft.commands.command import Command
+from redraft.errors import CommandError
+from redraft.node.base.read_permit import Permission
+from redraft.node.base.state import NodeState, ShardState
+from redraft.node.clients.incremental import Slices
+from redraft.node.clients.session import NO_REPLY, Session
+from redraft.node.stats.counters import NodeStatistics
+from redraft.node.stats.recorder import Observer
+from redraft.shard.executor import INTERNAL_ERROR, depends_on_machine
+
+log = logging.getLogger("redraft.node")
+
+
+class CallContext:
+    """The caller of the current session command. `SessionContext` adds the node and the shard for handlers."""
+
+    def __init__(self) -> None:
+        self.session: Session = None  # type: ignore[assignment]
+        self.permission: Permission | None = None
+        """The permit to read and write locally; None without one, and inside a transaction or script."""
+        self.in_transaction = False
+        """Whether the command is part of an EXEC, and so must reply immediately."""
+
+
+class SessionCommands:
+    """Calls the handlers of session commands and records their statistics."""
+
+    def __init__(
+        self,
+        node: NodeState[ShardState],
+        observer: Observer,
+        slices: Slices,
+        statistics: NodeStatistics,
+        context: CallContext,
+    ) -> None:
+        self._node = node
+        self._observer = observer
+        self._slices = slices
+        self._statistics = statistics
+        self._context = context
+
+    def execute(
+        self,
+        session: Session,
+        command: Command,
+        argv: list[bytes],
+        permission: Permission | None,
+        *,
+        in_transaction: bool = False,
+        handler: Callable[[Any, list[bytes]], Any] | None = None,
+    ) -> Any:
+        """Run a session command's handler. Returns its reply, an error included. `in_transaction`: it is a step of an
+        EXEC. `handler` takes the place of the command's own."""
+        node = self._node
+        context = self._context
+        context.session, context.permission, context.in_transaction = session, permission, in_transaction
+        started = node.clock.monotonic_ns()
+        try:
+            reply = (handler or command.handler)(context, argv)  # type: ignore[misc]
+        except CommandError as error:
+            reply = error
+        except Exception as error:
+            if depends_on_machine(error):
+                raise
+            log.exception("the command %s with %d arguments failed", command.name, len(argv) - 1)
+            reply = CommandError(INTERNAL_ERROR)
+        if isinstance(reply, CommandError):
+            command.failed_calls += 1
+            self._statistics.errors.count(reply.text)
+        took = node.clock.monotonic_ns() - started
+        command.calls += 1
+        command.nanoseconds += took
+        command.took[took.bit_length()] += 1
+        if reply is NO_REPLY and session.blocked is not None:
+            self._slices.measure(session, took, partial(self._observer.on_slow, session, command, argv))
+        elif took >= self._observer.slow_ns:
+            self._observer.on_slow(session, command, argv, took)
+        return reply

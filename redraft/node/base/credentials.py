@@ -1,0 +1,30 @@
+"""The identity and secret with which the nodes of a cluster authenticate each other."""
+
+from __future__ import annotations
+
+import hashlib
+from functools import lru_cache
+from typing import NamedTuple
+
+STRETCHES = 100_000
+"""Rounds of PBKDF2, so that each guess at a password takes some tens of milliseconds."""
+
+
+@lru_cache(maxsize=4)
+def _stretched(password: bytes, cluster_id: str) -> bytes:
+    return hashlib.pbkdf2_hmac("sha256", password, cluster_id.encode(), STRETCHES)
+
+
+class Cluster(NamedTuple):
+    """What a node knows of the cluster that it is of."""
+
+    id: str
+    secret: bytes
+    password: bytes = b""
+    """`requirepass`; it may change while the node runs."""
+
+    def key(self, *, introduced: bool) -> bytes:
+        """The key for proofs. Older versions, which do not introduce themselves, never use the password as the key."""
+        if self.secret or not self.password or not introduced:
+            return self.secret
+        return _stretched(self.password, self.id)

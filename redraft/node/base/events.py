@@ -1,0 +1,25 @@
+"""Named events: how a component notifies the layers above it without depending on them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Generic, ParamSpec
+
+P = ParamSpec("P")
+
+
+class Event(Generic[P]):
+    """A synchronous notification. `emit` calls the subscribers in the order in which they subscribed."""
+
+    def __init__(self) -> None:
+        self._handlers: list[Callable[P, object]] = []
+        self.emit: Callable[P, object] = self._call_all
+
+    def subscribe(self, *handlers: Callable[P, object]) -> None:
+        """Add subscribers. A sole subscriber is called directly, since some events are on the request path."""
+        self._handlers += handlers
+        self.emit = self._handlers[0] if len(self._handlers) == 1 else self._call_all
+
+    def _call_all(self, *args: P.args, **kwargs: P.kwargs) -> None:
+        for handler in self._handlers:
+            handler(*args, **kwargs)

@@ -1,0 +1,177 @@
+"""The plain state of a node and of each of its shards, which components of every layer read.
+
+`Node` and `ShardContext` add the components. A component gets this state and its own collaborators, nothing more.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from random import Random
+from typing import Generic, NamedTuple, TypeVar
+
+from redraft.cluster.metadata_group import ConfigGroup
+from redraft.commands.table import CommandTable
+from redraft.common.clock import Clock
+from redraft.common.log_throttle import Often
+from redraft.config.settings import Settings
+from redraft.ids import FIRST_SHARD_GROUP, Index, NodeId
+from redraft.node.base.credentials import Cluster
+from redraft.node.base.events import Event
+from redraft.node.base.process_info import NoProcess, ProcessFacts
+from redraft.shard.shard import Shard
+
+S_co = TypeVar("S_co", bound="ShardState", covariant=True)
+
+
+class ShutdownRequest(NamedTuple):
+    """SHUTDOWN was asked for."""
+
+    flush: bool
+
+
+class NodeState(Generic[S_co]):
+    """A node's identity, environment, mode and shards. Layers below `node.shards` see each shard as a `ShardState`."""
+
+    def __init__(
+        self, settings: Settings, clock: Clock, random: Random, table: CommandTable, config: ConfigGroup, run_id: str
+    ) -> None:
+        self.settings = settings
+        self.clock = clock
+        self.random = random
+        self.table = table
+        self.config = config
+        """This node's replica of the cluster metadata."""
+        self.id: NodeId = config.raft.id
+        self.run_id = run_id
+        """Random identifier of this process, shown by INFO."""
+        self.cluster = Cluster("", b"")
+        self.often = Often(clock.monotonic_ns)
+        self.process: ProcessFacts = NoProcess()
+        """Information about the process; set by the server."""
+        self.started_ns = clock.monotonic_ns()
+        self.started_us = clock.now_us()
+        """Wall-clock start time. Uptime uses the monotonic clock."""
+        self.now_ms: int = clock.now_ms()
+        """Wall-clock time of this tick. For display only: no deadline depends on it."""
+        self.steady_ms: int = clock.monotonic_ns() // 1_000_000
+        """Monotonic time of this tick."""
+
+        self.loading = True
+        """Whether the node is still replaying its logs."""
+        self.plain = False
+        """Whether commands may take the fast path: the node is not loading, paused or monitored."""
+        self.is_disk_full = False
+        self.is_repairing_log = False
+        """Whether the log store is being rebuilt. Nothing becomes durable meanwhile."""
+        self.shutdown_requested: ShutdownRequest | None = None
+
+        self.sides: list[S_co] = []
+        """All shards of the cluster in group order, including those without a replica on this node."""
+        self.visited: list[S_co] = []
+        """The shards with pending work. A tick visits only these."""
+        self.awake: list[S_co] = []
+        """The shards that get Raft ticks: those not quiesced, and the first, whose clock every frame carries."""
+        self.in_turn: Sequence[S_co] = self.awake
+        """The awake shards whose periodic work ran in the last Raft tick."""
+
+        self.slots_changed: Event[[]] = Event()
+        """The cluster metadata or a local shard's slot ownership changed."""
+        self.entries_applied: Event[[]] = Event()
+        """A shard applied committed entries."""
+        self.group_waking: Event[[]] = Event()
+        """A quiesced Raft group is about to wake."""
+
+    def monotonic_ms(self) -> int:
+        """Return the current time of the clock that leases use."""
+        return self.clock.monotonic_ns() // 1_000_000
+
+
+class ShardState:
+    """A node's role in one shard, and the shard's scheduling state."""
+
+    def __init__(self, node: NodeState[ShardState], shard: Shard) -> None:
+        self._node = node
+        self.shard = shard
+        self.place = shard.group - FIRST_SHARD_GROUP
+        """The shard's index in `NodeState.sides`."""
+        self.state_ms = node.now_ms
+        """This node's estimate of the shard's replicated clock in this tick."""
+        self.governs = False
+        """Whether this node is the leader, has applied all earlier terms and is not transferring leadership."""
+        self.serves = False
+        """Whether this node is the ready leader and holds a lease, so that it may read and write locally."""
+        self.is_leaderless = False
+        """Whether a request timed out waiting for a leader and none has appeared since. Later ones fail at once."""
+        self.leader_heard_ns = 0
+        """When the leader was last heard from; 0 if never."""
+
+        self.is_visited = False
+        self.is_stirred = False
+        """Whether the shard got work since the last tick began, so that at least the next tick visits it."""
+        self.rests = False
+        """Whether the group is quiesced: it has no heartbeats and no elections."""
+        self.idle_ticks = 0
+        """Raft ticks since the shard last had work."""
+
+        self.prepared_snapshot: Index | None = None
+        """Index of a received snapshot that is ready to install."""
+        self.reads_snapshot = False
+        """Whether a thread is working on an incoming snapshot."""
+        self.wanting_snapshot: list[NodeId] = []
+        """Peers to which the server should send a snapshot."""
+        self.sending_snapshots: dict[NodeId, tuple[int, int]] = {}
+        """Bytes sent and total bytes of each outgoing snapshot."""
+
+        self.scheduled: Event[[]] = Event()
+        """Ticks begin to visit the shard, so its cached time needs a refresh."""
+        self.woken: Event[[int]] = Event()
+        """The shard left quiescence. The argument is the number of ticks for which its leader has been silent."""
+        self.flushed: Event[[]] = Event()
+        """A flush completed."""
+
+    def stir(self) -> None:
+        """Mark the shard as having work: wake it if quiesced, and schedule it."""
+        self.idle_ticks = 0
+        if self.rests:
+            self.rise()
+        self.visit()
+
+    def rise(self, silent_ticks: int = 0) -> None:
+        """Leave quiescence. The leader's node has been silent for `silent_ticks`."""
+        self._node.group_waking.emit()
+        if self.place:
+            self._node.awake.append(self)
+        self.woken.emit(silent_ticks)
+        self.visit()
+
+    def visit(self) -> None:
+        """Schedule the shard for the next tick, without resetting its idle time."""
+        self.is_stirred = True
+        if not self.is_visited:
+            self.is_visited = True
+            self._node.visited.append(self)
+            if self.place:  # every tick refreshes the first shard's time
+                self.scheduled.emit()
+
+    def leader_silent_ms(self) -> int:
+        """Return the time since the leader was last heard from, or -1 if it never was."""
+        if not self.leader_heard_ns:
+            return -1
+        return (self._node.clock.monotonic_ns() - self.leader_heard_ns) // 1_000_000
+
+    def is_in_charge(self) -> bool:
+        """Whether this node would execute a client's command for the shard: it serves, or it leads and has no lease
+        only because of a rest, or it governs and a majority has answered it lately. No read may rely on this."""
+        leader = self.shard.raft.leader
+        if self.serves or leader is None:
+            return self.serves
+        return (
+            self.rests or leader.is_waking() or (self.governs and leader.was_answered_lately(self._node.monotonic_ms()))
+        )
+
+    def databases(self) -> int:
+        """How many databases clients may select: as many as the log says, or is about to say where this node leads.
+        (Where other nodes hold the first shard, the settings say it.)"""
+        if self._node.loading or self.shard.raft.leader is not None or not self.shard.is_held:
+            return self._node.settings.databases
+        return self.shard.keyspace.limit

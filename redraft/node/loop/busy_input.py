@@ -1,0 +1,59 @@
+"""Answers clients while a script blocks the event loop: BUSY, except for commands such as SCRIPT KILL."""
+
+from __future__ import annotations
+
+from redraft.commands.command import Command
+from redraft.commands.traits import EXECUTES_QUEUE, NOT_QUEUED, SAVES_FIRST, WATCHES
+from redraft.errors import CommandError
+from redraft.node.base.state import NodeState
+from redraft.node.clients.registry import Desk
+from redraft.node.clients.session import Session
+from redraft.node.scripts.busy_script import Busy
+from redraft.node.shards.context import Side
+
+
+class BusyInput:
+    """Replaces `Input` while a script is running."""
+
+    def __init__(self, node: NodeState[Side], busy: Busy, desk: Desk, first: Side) -> None:
+        self._node = node
+        self._busy = busy
+        self._desk = desk
+        self._first = first
+
+    def receive(self, session: Session, data: bytes) -> None:
+        """Answer what a client has sent while the script runs; `may_read` must hold for it."""
+        parser = session.parser
+        commands = parser.feed(data)
+        while True:
+            for argv in commands:
+                self._answer(session, argv)
+            if not parser.waiting:
+                break
+            commands = parser.feed(b"")
+        parser.packed = None
+        if parser.error is not None:
+            session.refuse_protocol()
+        self._desk.outgoing[session] = None
+
+    @staticmethod
+    def _is_allowed(session: Session, command: Command, argv: list[bytes]) -> bool:
+        if "allow_busy" not in command.flags or {WATCHES, EXECUTES_QUEUE} & command.traits:
+            return False
+        if session.multi is not None and NOT_QUEUED not in command.traits:
+            return False
+        return SAVES_FIRST not in command.traits or b"nosave" in [word.lower() for word in argv]
+
+    def _answer(self, session: Session, argv: list[bytes]) -> None:
+        node = self._node
+        try:
+            command = node.table.lookup(argv)
+            self._first.admission.admit(session, command, argv)
+            if not self._is_allowed(session, command, argv):
+                raise CommandError(self._busy.refusal())
+        except CommandError as error:
+            session.reply(self._first.router.refuse(session, argv, error))
+            return
+        session.reply(self._first.session_commands.execute(session, command, argv, None))
+        if node.shutdown_requested is not None:
+            self._busy.gives_up = True

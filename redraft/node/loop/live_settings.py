@@ -1,0 +1,45 @@
+"""Applies CONFIG SET to the components of a running node. Each shard subscribes to its own options."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+
+from redraft.node.loop.quiescence import Resting
+from redraft.node.shards.context import Side
+from redraft.node.shards.services import NodeServices
+
+log = logging.getLogger("redraft.node")
+
+
+def follow_settings(node: NodeServices[Side], resting: Resting) -> None:
+    """Subscribe the node's components to the options that concern them."""
+    settings, observer = node.settings, node.observer
+    settings.on_change("latency-monitor-threshold", observer.refresh_slow)
+    settings.on_change("slowlog-log-slower-than", observer.refresh_slow)
+    settings.on_change("slowlog-log-slower-than", lambda: observer.elsewhere.tell(node.peers.linked_to()))
+    settings.on_change("slowlog-max-len", lambda: observer.slowlog.trim(settings.slowlog_max_len))
+    settings.on_change("cluster-slot-stats-enabled", observer.follow_slots)
+    settings.on_change("client-query-buffer-limit", node.desk.follow_query_buffer_limit)
+    settings.on_change("active-expire", resting.follow_active_expire)
+    settings.on_change("requirepass", partial(_apply_password, node))
+    settings.on_change("cluster-secret", partial(_apply_secret, node))
+    observer.refresh_slow()
+
+
+def _apply_password(node: NodeServices[Side]) -> None:
+    """Apply `requirepass` to new connections; authenticated clients and open peer links stay connected."""
+    node.cluster = node.cluster._replace(password=node.settings.requirepass)
+    if not node.cluster.secret and not node.config.raft.is_alone:
+        log.warning(
+            "requirepass changed and there is no cluster-secret; set it on all nodes, or peers cannot reconnect"
+        )
+    if not node.settings.requirepass:
+        node.desk.let_all_in()
+
+
+def _apply_secret(node: NodeServices[Side]) -> None:
+    """Apply `cluster-secret` to new peer links; open links stay connected."""
+    node.cluster = node.cluster._replace(secret=node.settings.cluster_secret)
+    if not node.config.raft.is_alone:
+        log.warning("cluster-secret changed; set it on all nodes, or peers cannot reconnect")
